@@ -29,10 +29,13 @@ type PublishRequest struct {
 	// The name in the node's certificate. For Unpublish, empty means all nodes.
 	Host string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
 	// The folder of a shared file system. The node keeps the volume until its last folder is unpublished.
-	Folder        string `protobuf:"bytes,3,opt,name=folder,proto3" json:"folder,omitempty"`
-	ReadOnly      bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Folder   string `protobuf:"bytes,3,opt,name=folder,proto3" json:"folder,omitempty"`
+	ReadOnly bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Publish fails with kind not found if this node is not registered, although others are, including
+	// all that have volumes. Older gateways ignore it.
+	RegisteredOnly bool `protobuf:"varint,5,opt,name=registered_only,json=registeredOnly,proto3" json:"registered_only,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PublishRequest) Reset() {
@@ -93,6 +96,13 @@ func (x *PublishRequest) GetReadOnly() bool {
 	return false
 }
 
+func (x *PublishRequest) GetRegisteredOnly() bool {
+	if x != nil {
+		return x.RegisteredOnly
+	}
+	return false
+}
+
 type PublishResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -129,6 +139,112 @@ func (*PublishResponse) Descriptor() ([]byte, []int) {
 	return file_hosts_proto_rawDescGZIP(), []int{1}
 }
 
+type RegisterNodeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Host  string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"` // as in PublishRequest
+	// These tell apart nodes with one host name: the name in Kubernetes if both have one, and otherwise
+	// an identifier of the machine.
+	NodeName      string `protobuf:"bytes,2,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
+	Machine       string `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegisterNodeRequest) Reset() {
+	*x = RegisterNodeRequest{}
+	mi := &file_hosts_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegisterNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegisterNodeRequest) ProtoMessage() {}
+
+func (x *RegisterNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hosts_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegisterNodeRequest.ProtoReflect.Descriptor instead.
+func (*RegisterNodeRequest) Descriptor() ([]byte, []int) {
+	return file_hosts_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RegisterNodeRequest) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *RegisterNodeRequest) GetNodeName() string {
+	if x != nil {
+		return x.NodeName
+	}
+	return ""
+}
+
+func (x *RegisterNodeRequest) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
+}
+
+type RegisterNodeResponse struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	MaxConnections int64                  `protobuf:"varint,1,opt,name=max_connections,json=maxConnections,proto3" json:"max_connections,omitempty"` // how many NBD connections this gateway takes from one host
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RegisterNodeResponse) Reset() {
+	*x = RegisterNodeResponse{}
+	mi := &file_hosts_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegisterNodeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegisterNodeResponse) ProtoMessage() {}
+
+func (x *RegisterNodeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hosts_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegisterNodeResponse.ProtoReflect.Descriptor instead.
+func (*RegisterNodeResponse) Descriptor() ([]byte, []int) {
+	return file_hosts_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RegisterNodeResponse) GetMaxConnections() int64 {
+	if x != nil {
+		return x.MaxConnections
+	}
+	return 0
+}
+
 type ListClientsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -137,7 +253,7 @@ type ListClientsRequest struct {
 
 func (x *ListClientsRequest) Reset() {
 	*x = ListClientsRequest{}
-	mi := &file_hosts_proto_msgTypes[2]
+	mi := &file_hosts_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -149,7 +265,7 @@ func (x *ListClientsRequest) String() string {
 func (*ListClientsRequest) ProtoMessage() {}
 
 func (x *ListClientsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hosts_proto_msgTypes[2]
+	mi := &file_hosts_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -162,7 +278,7 @@ func (x *ListClientsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClientsRequest.ProtoReflect.Descriptor instead.
 func (*ListClientsRequest) Descriptor() ([]byte, []int) {
-	return file_hosts_proto_rawDescGZIP(), []int{2}
+	return file_hosts_proto_rawDescGZIP(), []int{4}
 }
 
 type ListClientsResponse struct {
@@ -174,7 +290,7 @@ type ListClientsResponse struct {
 
 func (x *ListClientsResponse) Reset() {
 	*x = ListClientsResponse{}
-	mi := &file_hosts_proto_msgTypes[3]
+	mi := &file_hosts_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -186,7 +302,7 @@ func (x *ListClientsResponse) String() string {
 func (*ListClientsResponse) ProtoMessage() {}
 
 func (x *ListClientsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hosts_proto_msgTypes[3]
+	mi := &file_hosts_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -199,7 +315,7 @@ func (x *ListClientsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListClientsResponse.ProtoReflect.Descriptor instead.
 func (*ListClientsResponse) Descriptor() ([]byte, []int) {
-	return file_hosts_proto_rawDescGZIP(), []int{3}
+	return file_hosts_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListClientsResponse) GetClients() []*EnrolledClient {
@@ -225,7 +341,7 @@ type EnrolledClient struct {
 
 func (x *EnrolledClient) Reset() {
 	*x = EnrolledClient{}
-	mi := &file_hosts_proto_msgTypes[4]
+	mi := &file_hosts_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -237,7 +353,7 @@ func (x *EnrolledClient) String() string {
 func (*EnrolledClient) ProtoMessage() {}
 
 func (x *EnrolledClient) ProtoReflect() protoreflect.Message {
-	mi := &file_hosts_proto_msgTypes[4]
+	mi := &file_hosts_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -250,7 +366,7 @@ func (x *EnrolledClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnrolledClient.ProtoReflect.Descriptor instead.
 func (*EnrolledClient) Descriptor() ([]byte, []int) {
-	return file_hosts_proto_rawDescGZIP(), []int{4}
+	return file_hosts_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *EnrolledClient) GetName() string {
@@ -292,13 +408,20 @@ var File_hosts_proto protoreflect.FileDescriptor
 
 const file_hosts_proto_rawDesc = "" +
 	"\n" +
-	"\vhosts.proto\x12\rfirn.admin.v1\"q\n" +
+	"\vhosts.proto\x12\rfirn.admin.v1\"\x9a\x01\n" +
 	"\x0ePublishRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x16\n" +
 	"\x06folder\x18\x03 \x01(\tR\x06folder\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"\x11\n" +
-	"\x0fPublishResponse\"\x14\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12'\n" +
+	"\x0fregistered_only\x18\x05 \x01(\bR\x0eregisteredOnly\"\x11\n" +
+	"\x0fPublishResponse\"`\n" +
+	"\x13RegisterNodeRequest\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x1b\n" +
+	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x18\n" +
+	"\amachine\x18\x03 \x01(\tR\amachine\"?\n" +
+	"\x14RegisterNodeResponse\x12'\n" +
+	"\x0fmax_connections\x18\x01 \x01(\x03R\x0emaxConnections\"\x14\n" +
 	"\x12ListClientsRequest\"N\n" +
 	"\x13ListClientsResponse\x127\n" +
 	"\aclients\x18\x01 \x03(\v2\x1d.firn.admin.v1.EnrolledClientR\aclients\"|\n" +
@@ -307,10 +430,11 @@ const file_hosts_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x18\n" +
 	"\aexpires\x18\x04 \x01(\tR\aexpires\x12\x18\n" +
-	"\arevoked\x18\x05 \x01(\bR\arevoked2\xf8\x01\n" +
+	"\arevoked\x18\x05 \x01(\bR\arevoked2\xd1\x02\n" +
 	"\x05Hosts\x12H\n" +
 	"\aPublish\x12\x1d.firn.admin.v1.PublishRequest\x1a\x1e.firn.admin.v1.PublishResponse\x12J\n" +
-	"\tUnpublish\x12\x1d.firn.admin.v1.PublishRequest\x1a\x1e.firn.admin.v1.PublishResponse\x12Y\n" +
+	"\tUnpublish\x12\x1d.firn.admin.v1.PublishRequest\x1a\x1e.firn.admin.v1.PublishResponse\x12W\n" +
+	"\fRegisterNode\x12\".firn.admin.v1.RegisterNodeRequest\x1a#.firn.admin.v1.RegisterNodeResponse\x12Y\n" +
 	"\vListClients\x12!.firn.admin.v1.ListClientsRequest\x1a\".firn.admin.v1.ListClientsResponse\"\x03\x90\x02\x01B\x12Z\x10firn.io/firn/apib\x06proto3"
 
 var (
@@ -325,24 +449,28 @@ func file_hosts_proto_rawDescGZIP() []byte {
 	return file_hosts_proto_rawDescData
 }
 
-var file_hosts_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_hosts_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_hosts_proto_goTypes = []any{
-	(*PublishRequest)(nil),      // 0: firn.admin.v1.PublishRequest
-	(*PublishResponse)(nil),     // 1: firn.admin.v1.PublishResponse
-	(*ListClientsRequest)(nil),  // 2: firn.admin.v1.ListClientsRequest
-	(*ListClientsResponse)(nil), // 3: firn.admin.v1.ListClientsResponse
-	(*EnrolledClient)(nil),      // 4: firn.admin.v1.EnrolledClient
+	(*PublishRequest)(nil),       // 0: firn.admin.v1.PublishRequest
+	(*PublishResponse)(nil),      // 1: firn.admin.v1.PublishResponse
+	(*RegisterNodeRequest)(nil),  // 2: firn.admin.v1.RegisterNodeRequest
+	(*RegisterNodeResponse)(nil), // 3: firn.admin.v1.RegisterNodeResponse
+	(*ListClientsRequest)(nil),   // 4: firn.admin.v1.ListClientsRequest
+	(*ListClientsResponse)(nil),  // 5: firn.admin.v1.ListClientsResponse
+	(*EnrolledClient)(nil),       // 6: firn.admin.v1.EnrolledClient
 }
 var file_hosts_proto_depIdxs = []int32{
-	4, // 0: firn.admin.v1.ListClientsResponse.clients:type_name -> firn.admin.v1.EnrolledClient
+	6, // 0: firn.admin.v1.ListClientsResponse.clients:type_name -> firn.admin.v1.EnrolledClient
 	0, // 1: firn.admin.v1.Hosts.Publish:input_type -> firn.admin.v1.PublishRequest
 	0, // 2: firn.admin.v1.Hosts.Unpublish:input_type -> firn.admin.v1.PublishRequest
-	2, // 3: firn.admin.v1.Hosts.ListClients:input_type -> firn.admin.v1.ListClientsRequest
-	1, // 4: firn.admin.v1.Hosts.Publish:output_type -> firn.admin.v1.PublishResponse
-	1, // 5: firn.admin.v1.Hosts.Unpublish:output_type -> firn.admin.v1.PublishResponse
-	3, // 6: firn.admin.v1.Hosts.ListClients:output_type -> firn.admin.v1.ListClientsResponse
-	4, // [4:7] is the sub-list for method output_type
-	1, // [1:4] is the sub-list for method input_type
+	2, // 3: firn.admin.v1.Hosts.RegisterNode:input_type -> firn.admin.v1.RegisterNodeRequest
+	4, // 4: firn.admin.v1.Hosts.ListClients:input_type -> firn.admin.v1.ListClientsRequest
+	1, // 5: firn.admin.v1.Hosts.Publish:output_type -> firn.admin.v1.PublishResponse
+	1, // 6: firn.admin.v1.Hosts.Unpublish:output_type -> firn.admin.v1.PublishResponse
+	3, // 7: firn.admin.v1.Hosts.RegisterNode:output_type -> firn.admin.v1.RegisterNodeResponse
+	5, // 8: firn.admin.v1.Hosts.ListClients:output_type -> firn.admin.v1.ListClientsResponse
+	5, // [5:9] is the sub-list for method output_type
+	1, // [1:5] is the sub-list for method input_type
 	1, // [1:1] is the sub-list for extension type_name
 	1, // [1:1] is the sub-list for extension extendee
 	0, // [0:1] is the sub-list for field type_name
@@ -359,7 +487,7 @@ func file_hosts_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hosts_proto_rawDesc), len(file_hosts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,9 +21,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Hosts_Publish_FullMethodName     = "/firn.admin.v1.Hosts/Publish"
-	Hosts_Unpublish_FullMethodName   = "/firn.admin.v1.Hosts/Unpublish"
-	Hosts_ListClients_FullMethodName = "/firn.admin.v1.Hosts/ListClients"
+	Hosts_Publish_FullMethodName      = "/firn.admin.v1.Hosts/Publish"
+	Hosts_Unpublish_FullMethodName    = "/firn.admin.v1.Hosts/Unpublish"
+	Hosts_RegisterNode_FullMethodName = "/firn.admin.v1.Hosts/RegisterNode"
+	Hosts_ListClients_FullMethodName  = "/firn.admin.v1.Hosts/ListClients"
 )
 
 // HostsClient is the client API for Hosts service.
@@ -35,6 +36,9 @@ type HostsClient interface {
 	// Unpublish takes back what Publish has granted, if anything. Without a folder, it also takes
 	// back the node's other grants of use and read for just that volume.
 	Unpublish(ctx context.Context, in *PublishRequest, opts ...grpc.CallOption) (*PublishResponse, error)
+	// RegisterNode notes for 90 seconds that a node of Kubernetes runs the driver. Kind exists if
+	// another node is registered with that host name.
+	RegisterNode(ctx context.Context, in *RegisterNodeRequest, opts ...grpc.CallOption) (*RegisterNodeResponse, error)
 	// ListClients lists the machines that have joined as clients, until their certificates expire.
 	ListClients(ctx context.Context, in *ListClientsRequest, opts ...grpc.CallOption) (*ListClientsResponse, error)
 }
@@ -67,6 +71,16 @@ func (c *hostsClient) Unpublish(ctx context.Context, in *PublishRequest, opts ..
 	return out, nil
 }
 
+func (c *hostsClient) RegisterNode(ctx context.Context, in *RegisterNodeRequest, opts ...grpc.CallOption) (*RegisterNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RegisterNodeResponse)
+	err := c.cc.Invoke(ctx, Hosts_RegisterNode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *hostsClient) ListClients(ctx context.Context, in *ListClientsRequest, opts ...grpc.CallOption) (*ListClientsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListClientsResponse)
@@ -86,6 +100,9 @@ type HostsServer interface {
 	// Unpublish takes back what Publish has granted, if anything. Without a folder, it also takes
 	// back the node's other grants of use and read for just that volume.
 	Unpublish(context.Context, *PublishRequest) (*PublishResponse, error)
+	// RegisterNode notes for 90 seconds that a node of Kubernetes runs the driver. Kind exists if
+	// another node is registered with that host name.
+	RegisterNode(context.Context, *RegisterNodeRequest) (*RegisterNodeResponse, error)
 	// ListClients lists the machines that have joined as clients, until their certificates expire.
 	ListClients(context.Context, *ListClientsRequest) (*ListClientsResponse, error)
 	mustEmbedUnimplementedHostsServer()
@@ -103,6 +120,9 @@ func (UnimplementedHostsServer) Publish(context.Context, *PublishRequest) (*Publ
 }
 func (UnimplementedHostsServer) Unpublish(context.Context, *PublishRequest) (*PublishResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Unpublish not implemented")
+}
+func (UnimplementedHostsServer) RegisterNode(context.Context, *RegisterNodeRequest) (*RegisterNodeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RegisterNode not implemented")
 }
 func (UnimplementedHostsServer) ListClients(context.Context, *ListClientsRequest) (*ListClientsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListClients not implemented")
@@ -164,6 +184,24 @@ func _Hosts_Unpublish_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Hosts_RegisterNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RegisterNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HostsServer).RegisterNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Hosts_RegisterNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HostsServer).RegisterNode(ctx, req.(*RegisterNodeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Hosts_ListClients_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListClientsRequest)
 	if err := dec(in); err != nil {
@@ -196,6 +234,10 @@ var Hosts_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Unpublish",
 			Handler:    _Hosts_Unpublish_Handler,
+		},
+		{
+			MethodName: "RegisterNode",
+			Handler:    _Hosts_RegisterNode_Handler,
 		},
 		{
 			MethodName: "ListClients",

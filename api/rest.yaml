@@ -117,6 +117,7 @@ http:
   - {selector: firn.admin.v1.Servers.CanStop, get: "/v1/servers/{name}/can-stop"}
   - {selector: firn.admin.v1.Servers.Invite, post: "/v1/invitations", body: "*"}
   - {selector: firn.admin.v1.Servers.Join, post: "/v1/cluster/join", body: "*"}
+  - {selector: firn.admin.v1.Hosts.RegisterNode, post: "/v1/hosts/{host}/register", body: "*"}
   - {selector: firn.admin.v1.Hosts.ListClients, get: "/v1/clients"}
   - {selector: firn.admin.v1.Scrubs.List, get: "/v1/scrubs"}
   - {selector: firn.admin.v1.Scrubs.Start, post: "/v1/scrubs/start", body: "*"}

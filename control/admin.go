@@ -114,6 +114,7 @@ type Server struct {
 	notifier *notify.Notifier
 	// clients returns the problems of this gateway's clients, cache and settings.
 	clients    func() []*api.Problem
+	nbd        func() health.Connections
 	gate       *access.Gate
 	guard      *authz.Guard
 	access     *grants.Keeper
@@ -162,7 +163,7 @@ type adminAPI struct {
 // server that the calls for targets manage, or nil. If the API server stops unexpectedly, Serve calls failed.
 func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *targets.Server,
 	failed func(error)) (stop func()) {
-	s.jobs, s.targets = s.newJobRunner(), iscsi
+	s.jobs, s.targets, s.nbd = s.newJobRunner(), iscsi, nbd
 	s.clients = func() []*api.Problem {
 		return slices.Concat(health.CheckGateway(s.self(nbd(), iscsi.Initiators())), s.stalledReads(),
 			s.described.problems(), s.notifier.Problems())

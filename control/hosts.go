@@ -43,6 +43,9 @@ func (a hostsAPI) publication(ctx context.Context, r *api.PublishRequest) (v met
 // Publish implements api.HostsServer.
 func (a hostsAPI) Publish(ctx context.Context, r *api.PublishRequest) (*api.PublishResponse, error) {
 	v, g, err := a.publication(ctx, r)
+	if err == nil && r.RegisteredOnly {
+		err = a.checkRegistered(ctx, r.Host)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -58,6 +61,31 @@ func (a hostsAPI) Publish(ctx context.Context, r *api.PublishRequest) (*api.Publ
 		err = nil
 	}
 	return &api.PublishResponse{}, err
+}
+
+// checkRegistered refuses a node that is not registered, unless that proves nothing: older drivers and those that
+// cannot reach the API do not register, and a restored etcd has forgotten those that did.
+func (a hostsAPI) checkRegistered(ctx context.Context, host string) error {
+	all, err := meta.RegisteredHosts(ctx, a.store)
+	unregistered := func(g authz.Grant) bool { return g.For != "" && !all[g.Who] }
+	if err != nil || len(all) == 0 || all[host] || slices.ContainsFunc(a.guard.Policy().Rules().Grants, unregistered) {
+		return err
+	}
+	return block.Errorf(block.NotFound,
+		"no node %.80q has registered: start or upgrade the driver there, and see its log; if it cannot reach the admin API, give the controller --any-node",
+		host)
+}
+
+// RegisterNode implements api.HostsServer.
+func (a hostsAPI) RegisterNode(ctx context.Context, r *api.RegisterNodeRequest) (*api.RegisterNodeResponse, error) {
+	// Whoever registers a name keeps others from it. Nodes may also share the controller's certificate.
+	caller, _ := authz.From(ctx)
+	if !slices.Contains(caller.Names, r.Host) && !a.guard.Allows(caller, authz.Manage, authz.Volume{Name: "pvc-"}) {
+		return nil, block.Errorf(block.Denied,
+			"%q may not register the node %.80q: give the node a certificate with its host name", caller, r.Host)
+	}
+	err := meta.RegisterHost(ctx, a.store, r.Host, meta.HostMeta{Node: r.NodeName, Machine: r.Machine})
+	return &api.RegisterNodeResponse{MaxConnections: int64(a.nbd().Max)}, err
 }
 
 // Unpublish implements api.HostsServer.

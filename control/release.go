@@ -27,7 +27,11 @@ func (a adminAPI) ReleaseVolume(ctx context.Context, r *api.ReleaseVolumeRequest
 	if _, err := a.DetachVolume(ctx, &api.DetachVolumeRequest{Name: r.Name, Force: true}); err != nil {
 		return nil, err
 	}
-	a.log.Info("all hosts of a volume are cut off, as ordered", "volume", v.Name, "hosts", v.Admission.Names())
+	if v.Admission.Left {
+		a.log.Info("a volume is released after a clean detach", "volume", v.Name, "hosts", v.Admission.Names())
+	} else {
+		a.log.Info("all hosts of a volume are cut off, as ordered", "volume", v.Name, "hosts", v.Admission.Names())
+	}
 	return a.one(ctx)(meta.ReleaseHosts(ctx, a.store, v.ID, r.Host))
 }
 

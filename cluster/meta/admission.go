@@ -31,6 +31,9 @@ type Admission struct {
 	// Lapsed is true if another host may replace the admitted hosts. If an admitted host reconnects before
 	// that happens, they all stay admitted.
 	Lapsed bool `json:"lapsed,omitempty"`
+	// Left is true if the admission has lapsed because its host detached cleanly. It serves only the log, so
+	// older builds may drop it.
+	Left bool `json:"left,omitempty"`
 	// Invited is the name of one more host that may join, for a live migration.
 	Invited string `json:"invited,omitempty"`
 }
@@ -187,7 +190,7 @@ func LeaveHost(ctx context.Context, s Store, id block.VolumeID, host string, epo
 		switch a := &v.Admission; {
 		case v.Epoch != epoch || !a.Has(host):
 		case len(a.Hosts) == 1:
-			a.Lapsed = true
+			a.Lapsed, a.Left = true, true
 		default:
 			a.Hosts = slices.DeleteFunc(slices.Clone(a.Hosts), func(h Host) bool { return h.ID == host })
 		}
@@ -217,6 +220,7 @@ func changeAdmission(ctx context.Context, s Store, id block.VolumeID,
 		if err := change(&v, owner); err != nil {
 			return false, err
 		}
+		v.Admission.Left = v.Admission.Left && v.Admission.Lapsed
 		if out = v; v.Epoch == was.Epoch && v.Admission.equal(was.Admission) {
 			return true, nil
 		}

@@ -110,9 +110,13 @@ func TestASecondHostJoinsForAMigration(t *testing.T) {
 	}
 	for _, back := range []string{"a", "b"} {
 		f.ok(meta.KeepHosts(ctx, f.s, v.ID, back))
-		if a := f.admission(v.ID); a.Lapsed != (back == "a") {
+		if a := f.admission(v.ID); a.Lapsed != (back == "a") || a.Left != a.Lapsed {
 			t.Errorf("after host %s is back: %+v", back, a)
 		}
+	}
+	f.ok(meta.LapseHosts(ctx, f.s, v.ID, v.Epoch))
+	if a := f.admission(v.ID); !a.Lapsed || a.Left {
+		t.Errorf("after host b has vanished: %+v", a)
 	}
 }
 

@@ -71,6 +71,18 @@ func removedName(name string, id block.VolumeID) string {
 	return strings.TrimRight(name[:min(len(name), MaxVolumeName-len(suffix))], "-_.") + suffix
 }
 
+// DescribeParent spells the full name of a clone's parent for a list, without the names of what was removed.
+func DescribeParent(full string) string {
+	volume, snapshot, _ := CutSnapshotName(full)
+	if was, _, removed := strings.Cut(volume, removedMark); removed {
+		return was + " (in the trash)"
+	}
+	if strings.Contains(snapshot, removedMark) {
+		return volume
+	}
+	return full
+}
+
 // delete marks the volume for deletion. It raises the epoch, so that no gateway can write any more.
 func (v *VolumeMeta) delete() {
 	v.State, v.Waiting, v.WantBytes = Deleting, "", 0

@@ -17,7 +17,7 @@ var settings = strings.Fields(`
 	replicas block-size quota iops bandwidth tier size snapshots if-missing every secret-file token-file once sort
 	rdma rdma-unencrypted store-key
 	disk notes http iscsi listen etcd etcd-cacert etcd-cert etcd-key no-fua no-io-uring
-	balance controller encrypt foreground index-journal iscsi-auto node pprof read-only strict-reads wire`)
+	any-node balance controller encrypt foreground index-journal iscsi-auto node pprof read-only strict-reads wire`)
 
 // onlySettingsAreConfigured confines the flags of cmd and of all commands below it to the command line, except
 // for settings, and for the flags of servers that take a value. So a new flag gives no consent by mistake.

@@ -110,6 +110,24 @@ func askRemoveSnapshots(c *check, r *api.RemoveSnapshotsRequest) {
 	}
 }
 
+// askPolicy lets owners use a store for which they have the role backup, as STORE.store. No wildcard gives that,
+// since a policy can delete backups. A group would affect the volumes of others.
+func askPolicy(c *check, r *api.SetBackupPolicyRequest) {
+	opensStore := func(g authz.Grant) bool {
+		return g.Role == authz.Backup && slices.Contains(c.who.Names, g.Who) &&
+			strings.EqualFold(string(g.Pattern), r.GetStoreName()+".store")
+	}
+	if r.GetStoreName() == "" || r.GetGroup() != "" || r.ForNewVolumes && !r.DryRun ||
+		!slices.ContainsFunc(c.guard.Policy().Rules().Grants, opensStore) {
+		c.cluster(c.right)
+		return
+	}
+	c.right = authz.Manage
+	for _, id := range r.VolumeIds {
+		c.meant("", id)
+	}
+}
+
 func askTier(c *check, r *api.TierRequest) {
 	switch {
 	case r.Volume != "":

@@ -83,7 +83,7 @@ var table = map[string]row{
 	api.Files_ShowFileSystem_FullMethodName:   {right: authz.See, ask: on(byVolume), attaching: true},
 
 	// A policy spends the keys of a store, and deletes backups there.
-	api.Policies_SetBackupPolicy_FullMethodName:  {right: authz.Administer},
+	api.Policies_SetBackupPolicy_FullMethodName:  {right: authz.Administer, ask: on(askPolicy)},
 	api.Policies_GetDefaultPolicy_FullMethodName: {right: authz.Monitor},
 
 	// Standbys. Follow reads any backup in a store, with the cluster's keys.
@@ -94,9 +94,10 @@ var table = map[string]row{
 	api.Standbys_ForgetStandbys_FullMethodName: {right: authz.Manage, ask: on(byVolumeID)},
 
 	// Enrolled clients, and the nodes of Kubernetes.
-	api.Hosts_Publish_FullMethodName:     {right: authz.Manage, ask: on(byVolume)},
-	api.Hosts_Unpublish_FullMethodName:   {right: authz.Manage, ask: on(byVolume)},
-	api.Hosts_ListClients_FullMethodName: {right: authz.Administer},
+	api.Hosts_Publish_FullMethodName:      {right: authz.Manage, ask: on(byVolume)},
+	api.Hosts_Unpublish_FullMethodName:    {right: authz.Manage, ask: on(byVolume)},
+	api.Hosts_RegisterNode_FullMethodName: {right: anybody, periodic: true, attaching: true}, // its handler checks
+	api.Hosts_ListClients_FullMethodName:  {right: authz.Administer},
 
 	// Named stores, and the description of the cluster.
 	api.Stores_ListStores_FullMethodName:      {right: anyGrant},

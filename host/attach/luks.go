@@ -57,7 +57,7 @@ func isFresh(ctx context.Context, c *client.Conn, volume string) (bool, error) {
 			}
 		}
 	}
-	isLUKS, from := bytes.HasPrefix(head, []byte(luksMagic)), int64(0)
+	isLUKS, from := IsLUKS(head), int64(0)
 	if bytes.Equal(mark, formatMark()) {
 		from = headerBytes + BlankBytes
 	} else if isLUKS {

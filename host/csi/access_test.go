@@ -2,6 +2,7 @@ package csi
 
 import (
 	"errors"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -20,7 +21,7 @@ import (
 )
 
 func controllerWith(cfg client.Config) *controllerService {
-	return newController(&driver{busy: map[string]bool{}},
+	return newController(&driver{log: slog.New(slog.DiscardHandler), busy: map[string]bool{}},
 		remote.Cluster{Connect: func(string) (*client.Client, error) { return client.New(cfg) }})
 }
 
@@ -139,4 +140,19 @@ func TestPublishingAtAnOlderGateway(t *testing.T) {
 	defer older.Stop()
 	c, r := controllerWith(client.Config{Gateways: []string{l.Addr().String()}}), &api.PublishRequest{Host: "a"}
 	must(t, errors.Join(c.grant(t.Context(), r), c.takeBack(t.Context(), r)))
+}
+
+// ownerOfClaims returns a client whose token is called csi, and only owns pvc-*.
+func ownerOfClaims(t *testing.T, up *process.Role) client.Config {
+	up.Command("access", "grant", "csi", "owner", "pvc-*")
+	return withToken(t, up, "csi")
+}
+
+func withToken(t *testing.T, up *process.Role, name string) client.Config {
+	root, err := client.New(client.Config{Gateways: []string{up.API}})
+	must(t, err)
+	defer root.Close()
+	token, err := root.Access.CreateToken(t.Context(), &api.CreateTokenRequest{Name: name, LifetimeSeconds: 1 << 20})
+	must(t, err)
+	return client.Config{Gateways: []string{up.API}, Token: token.Secret}
 }

@@ -23,6 +23,8 @@ type contentSource struct {
 	blockSize        uint32
 	// endsChain is true if a clone of it can have no clones of its own, and is therefore flattened.
 	endsChain bool
+	// gone is true if it was removed after an earlier call had made the volume. Nothing else is known then.
+	gone bool
 }
 
 func originIn(v *api.Volume) contentSource {
@@ -32,7 +34,7 @@ func originIn(v *api.Volume) contentSource {
 
 // isOf reports whether v was created from this origin.
 func (o contentSource) isOf(v *api.Volume) bool {
-	if v.Parent == "" && o.endsChain {
+	if o.gone || v.Parent == "" && o.endsChain {
 		return true
 	}
 	volume, snapshot, _ := strings.Cut(v.Parent, "@")
@@ -59,17 +61,16 @@ func (c *controllerService) originOf(ctx context.Context, source *csi.VolumeCont
 // snapshot and removes it afterwards. The cluster keeps that snapshot, unlisted, for as long as the
 // clone needs it. The snapshot is named after the clone, so a repeated call finds and removes the
 // one that an interrupted call has left.
-func (c *controllerService) clone(ctx context.Context, from contentSource,
-	req *api.CreateVolumeRequest) (v *api.Volume, err error) {
-	err = byID(from.volumeID, from.volume, func(volume string) (err error) {
-		v, err = c.cloneOf(ctx, volume, from, req)
+func (c *controllerService) clone(ctx context.Context, p volumePlan) (v *api.Volume, err error) {
+	err = byID(p.from.volumeID, p.from.volume, func(volume string) (err error) {
+		v, err = c.cloneOf(ctx, volume, p)
 		return err
 	})
 	return v, err
 }
 
-func (c *controllerService) cloneOf(ctx context.Context, volume string, from contentSource,
-	req *api.CreateVolumeRequest) (v *api.Volume, err error) {
+func (c *controllerService) cloneOf(ctx context.Context, volume string, p volumePlan) (v *api.Volume, err error) {
+	from, req := p.from, p.req
 	name := volume + "@" + from.snapshot
 	if from.snapshot == "" {
 		name += nameFor("for-" + req.Name)
@@ -87,6 +88,9 @@ func (c *controllerService) cloneOf(ctx context.Context, volume string, from con
 			if err != nil && status.Code(err) != codes.AlreadyExists {
 				return err
 			}
+		}
+		if err := c.checkEncryption(ctx, name, p); err != nil {
+			return err
 		}
 		v, err = rpc.Snapshots.CloneSnapshot(ctx, &api.CloneSnapshotRequest{Name: name, Volume: req.Name,
 			SizeBytes: req.SizeBytes, Replicas: req.Replicas})

@@ -1,7 +1,6 @@
 package csi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -14,21 +13,23 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
-	"firn.io/firn/cluster/meta"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
-	"firn.io/firn/internal/units"
 )
 
 // controllerService implements the service that manages volumes. It is stateless: all state is in the
 // cluster. A volume's id is its UUID, which survives a rename.
 type controllerService struct {
 	csi.UnimplementedControllerServer
+	csi.UnimplementedGroupControllerServer
 	*driver
 	remote remote.Cluster
+	// nbd says how to read the source of a clone.
+	nbd     attach.MachineOptions
+	anyNode bool // as in Config
 	// listing serializes the calls that fetch a list of all volumes or snapshots. Kubernetes makes up to 100 calls
 	// at a time, and 100 such lists would take hundreds of MiB.
 	listing sync.Mutex
@@ -136,88 +137,6 @@ func (c *controllerService) withTopology(id string, bytes int64) *csi.Volume {
 	return out
 }
 
-// CreateVolume implements csi.ControllerServer.
-func (c *controllerService) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse,
-	error) {
-	if _, ok := r.Parameters[sharedKey]; ok {
-		return c.createDir(ctx, r)
-	}
-	if err := cmp.Or(missing("name", r.Name), checkUses(r.VolumeCapabilities), c.reaches(r)); err != nil {
-		return nil, err
-	}
-	from, err := c.originOf(ctx, r.VolumeContentSource)
-	if err != nil {
-		return nil, err
-	}
-	encrypted, err := isEncrypted(r.Parameters)
-	if err != nil {
-		return nil, err
-	}
-	if _, ok := r.MutableParameters[encryptedKey]; ok {
-		return nil, block.Errorf(block.Invalid, "encryption cannot be changed later: set it in the StorageClass")
-	}
-	least := from.bytes
-	if from.volume == "" {
-		least = smallest(r.VolumeCapabilities, encrypted)
-	} else if encrypted {
-		least = max(least, attach.MinEncryptedBytes)
-	}
-	size, err := sizeFor(r.CapacityRange, least)
-	if err != nil {
-		return nil, err
-	}
-	parameters := map[string]string{}
-	for _, some := range []map[string]string{r.Parameters, r.MutableParameters} {
-		for key, value := range some {
-			parameters[key] = value
-		}
-	}
-	req, err := creation(nameFor(r.Name), size, parameters)
-	if err != nil {
-		return nil, err
-	}
-	if _, named := parameters["block-size"]; named && from.volume != "" && req.BlockSize != from.blockSize {
-		return nil, block.Errorf(block.Invalid,
-			"a copy has the blocks of its origin, %d bytes, but its class asks for %d: use the class of the origin",
-			from.blockSize, req.BlockSize)
-	}
-	end, err := c.begin("volume " + req.Name)
-	if err != nil {
-		return nil, err
-	}
-	defer end()
-	var v *api.Volume
-	if from.volume != "" {
-		v, err = c.clone(ctx, from, req)
-	} else {
-		err = c.remote.Call(func(rpc *client.Client) (err error) {
-			v, err = rpc.Admin.CreateVolume(ctx, req)
-			return err
-		})
-	}
-	if errors.Is(err, block.Exists) {
-		v, err = c.existing(ctx, req, r.CapacityRange, from)
-	}
-	// An older gateway may have created the volume without its limits.
-	if err == nil && (from.volume != "" || v.IopsLimit < req.IopsLimit || v.BandwidthLimit < req.BandwidthLimit) {
-		err = c.set(ctx, v, &api.SetVolumeRequest{QuotaBytes: &req.QuotaBytes,
-			IopsLimit: &req.IopsLimit, BandwidthLimit: &req.BandwidthLimit,
-			TierAfterSeconds: &req.TierAfterSeconds}) // other volumes get these when they are created
-	}
-	if err == nil && v.Ancestors >= meta.MaxAncestors {
-		err = c.chains.endChain(ctx, v)
-	}
-	if err != nil {
-		return nil, err
-	}
-	out := c.present(v)
-	out.ContentSource = r.VolumeContentSource
-	if encrypted {
-		out.VolumeContext = map[string]string{encryptedKey: "true"}
-	}
-	return &csi.CreateVolumeResponse{Volume: out}, nil
-}
-
 // set changes settings of v.
 func (c *controllerService) set(ctx context.Context, v *api.Volume, req *api.SetVolumeRequest) error {
 	return c.remote.Call(func(rpc *client.Client) error {
@@ -227,35 +146,6 @@ func (c *controllerService) set(ctx context.Context, v *api.Volume, req *api.Set
 			return err
 		})
 	})
-}
-
-// reaches returns an error if the requested topology does not include this driver's zone.
-func (c *controllerService) reaches(r *csi.CreateVolumeRequest) error {
-	wanted := r.GetAccessibilityRequirements().GetRequisite()
-	if len(wanted) == 0 || slices.ContainsFunc(wanted, c.isIn) {
-		return nil
-	}
-	return block.Errorf(block.NoSpace, "volumes of this Firn cluster can be used in zone %s only, and another one is requested",
-		c.zone)
-}
-
-// existing returns the volume that an earlier call has created, if it is what req asks for.
-func (c *controllerService) existing(ctx context.Context, req *api.CreateVolumeRequest, size *csi.CapacityRange,
-	from contentSource) (*api.Volume, error) {
-	v, err := c.show(ctx, req.Name)
-	switch {
-	case err != nil:
-		return nil, err
-	case v.SizeBytes < size.GetRequiredBytes() || size.GetLimitBytes() > 0 && v.SizeBytes > size.GetLimitBytes(),
-		req.Replicas != 0 && req.Replicas != v.Replicas, from.volume == "" && req.BlockSize != v.BlockSize,
-		!from.isOf(v):
-		return nil, block.Errorf(block.Exists,
-			"there is a volume %s already, with %s, %d replicas, blocks of %d bytes, and %s as the origin", v.Name,
-			units.FormatSize(v.SizeBytes), v.Replicas, v.BlockSize, cmp.Or(v.Parent, "nothing"))
-	case v.State != "ready":
-		return nil, block.Errorf(block.Unavailable, "volume %s is still being created: %s", v.Name, v.Waits)
-	}
-	return v, nil
 }
 
 // DeleteVolume implements csi.ControllerServer. The volume stays in the trash for a day, or for as

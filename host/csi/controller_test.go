@@ -1,9 +1,11 @@
 package csi
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -41,6 +43,20 @@ func claim(name string, parameters map[string]string) *csi.CreateVolumeRequest {
 		VolumeCapabilities: []*csi.VolumeCapability{writer}, CapacityRange: &csi.CapacityRange{RequiredBytes: 1 << 20}}
 }
 
+func copyOf(id, name string, parameters map[string]string) *csi.CreateVolumeRequest {
+	r := claim(name, parameters)
+	r.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{
+		Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: id}}}
+	return r
+}
+
+func wantKind(t *testing.T, err, kind error, text string) {
+	t.Helper()
+	if !errors.Is(err, kind) || !strings.Contains(err.Error(), text) {
+		t.Errorf("%v; want %v, %q", err, kind, text)
+	}
+}
+
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -72,8 +88,9 @@ func put(t *testing.T, c *client.Conn, text string) error {
 }
 
 func TestController(t *testing.T) {
-	up := process.Up(t, t.TempDir())
+	up := process.Up(t, t.TempDir(), "--log-level", "info")
 	d, socket := startDriver(t, up.API)
+	d.controller.nbd.Gateways = []string{up.NBD}
 	rpc, nodeAPI := csi.NewControllerClient(dial(t, socket)), csi.NewNodeClient(dial(t, socket))
 	create := func(t *testing.T, r *csi.CreateVolumeRequest) *csi.Volume {
 		t.Helper()
@@ -98,6 +115,60 @@ func TestController(t *testing.T) {
 		if a, b := put(t, first, "a"), put(t, next, "b"); a == nil || b != nil {
 			t.Errorf("node-a writes with %v, and node-b with %v", a, b)
 		}
+	})
+
+	t.Run("the log tells a clean move from a cut-off", func(t *testing.T) {
+		id := create(t, claim("leaving", nil)).VolumeId
+		unpublish := func(node string) {
+			_, err := rpc.ControllerUnpublishVolume(t.Context(),
+				&csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: node})
+			must(t, err)
+		}
+		process.Until(t, "a clean move in the log", func() bool { // the gateway notes a detach in the background
+			must(t, enter(t, up, id, "node-clean").Close())
+			unpublish("node-clean")
+			return strings.Contains(up.Stderr.String(), "released after a clean detach")
+		})
+		enter(t, up, id, "node-dead").Abort()
+		unpublish("node-dead")
+		process.Until(t, "a cut-off in the log", func() bool {
+			return regexp.MustCompile("cut off, as ordered.*node-dead").MatchString(up.Stderr.String())
+		})
+	})
+
+	t.Run("a repeated request outlives its source", func(t *testing.T) {
+		id := create(t, claim("source", nil)).VolumeId
+		clone := create(t, copyOf(id, "survivor", nil)).VolumeId
+		create(t, copyOf(id, "sibling", nil)) // so that neither is flattened
+		listed := func(want string) {
+			t.Helper()
+			if out := up.Command("volume", "ls"); !strings.Contains(out, want) || strings.Contains(out, ".removed") {
+				t.Errorf("want %q in:\n%s", want, out)
+			}
+		}
+		listed("clone of source")
+		_, err := rpc.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
+		must(t, err)
+		listed("clone of source (in the trash)")
+		if again := create(t, copyOf(id, "survivor", nil)).VolumeId; again != clone {
+			t.Errorf("the same request made %s and %s", clone, again)
+		}
+		_, err = rpc.CreateVolume(t.Context(), copyOf(id, "too-late", nil))
+		wantCode(t, err, codes.NotFound, id)
+	})
+
+	t.Run("a copy is encrypted like its origin", func(t *testing.T) {
+		encrypted := map[string]string{"encrypted": "true"}
+		id := create(t, claim("either", nil)).VolumeId
+		create(t, copyOf(id, "of-blank", encrypted))
+		c := enter(t, up, id, "node-a")
+		must(t, put(t, c, "plain"))
+		_, err := rpc.CreateVolume(t.Context(), copyOf(id, "copy", encrypted))
+		wantCode(t, err, codes.InvalidArgument, "either is not encrypted")
+		must(t, put(t, c, "LUKS\xba\xbe"))
+		_, err = rpc.CreateVolume(t.Context(), copyOf(id, "copy", nil))
+		wantCode(t, err, codes.InvalidArgument, "either is encrypted")
+		create(t, copyOf(id, "copy", encrypted))
 	})
 
 	t.Run("limits come from the class", func(t *testing.T) {

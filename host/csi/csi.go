@@ -37,6 +37,13 @@ type Config struct {
 	Zone string
 	// Controller and Node select the roles.
 	Controller, Node bool
+	// NodeName is this node's name in Kubernetes, or empty.
+	NodeName string
+	// MaxVolumes is how many volumes the scheduler may place on this node. 0 means as many as a gateway takes from
+	// one host, and -1 any number.
+	MaxVolumes int64
+	// AnyNode makes the controller publish volumes to nodes that have not registered.
+	AnyNode bool
 	// Machine says how the node role attaches volumes.
 	Machine attach.MachineOptions
 }
@@ -46,11 +53,15 @@ func Run(ctx context.Context, cluster remote.Cluster, cfg Config, log *slog.Logg
 	if !cfg.Controller && !cfg.Node {
 		return block.Errorf(block.Invalid, "give --controller, --node or both")
 	}
+	if cfg.MaxVolumes < -1 {
+		return block.Errorf(block.Invalid, "--max-volumes %d: give a number of volumes, or -1 for any", cfg.MaxVolumes)
+	}
 	klog.SetSlogLogger(log) // mount-utils logs there
 	d := &driver{log: log, endpoint: cfg.Endpoint, name: cfg.Name, zone: cfg.Zone, version: cfg.Version,
 		busy: map[string]bool{}}
 	if cfg.Controller {
 		d.controller = newController(d, cluster)
+		d.controller.anyNode, d.controller.nbd = cfg.AnyNode, cfg.Machine
 	}
 	defer cluster.Follow(ctx, "", log)()
 	if cfg.Node {
@@ -62,6 +73,9 @@ func Run(ctx context.Context, cluster remote.Cluster, cfg Config, log *slog.Logg
 			return err
 		}
 		d.node = &nodeService{driver: d, host: newMachine(machine, cluster)}
+		if d.node.self, err = newRegistration(cluster, cfg, log); err != nil {
+			return err
+		}
 	}
 	return daemon.ServeUntil(ctx, log, d.open)
 }
@@ -91,6 +105,7 @@ func (d *driver) open(ctx context.Context, parts *daemon.Stack, failed func(erro
 	parts.PushListener("socket", l)
 	if d.node != nil {
 		parts.Push("devices", d.node.keepDevices())
+		parts.Push("registration", d.node.self.start())
 	}
 	if d.controller != nil {
 		parts.Push("flattening", d.controller.chains.start())
@@ -119,6 +134,7 @@ func (d *driver) server() *grpc.Server {
 	csi.RegisterIdentityServer(server, &identityService{driver: d})
 	if d.controller != nil {
 		csi.RegisterControllerServer(server, d.controller)
+		csi.RegisterGroupControllerServer(server, d.controller)
 	}
 	if d.node != nil {
 		csi.RegisterNodeServer(server, d.node)

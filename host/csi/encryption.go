@@ -1,8 +1,10 @@
 package csi
 
 import (
+	"context"
 	"strconv"
 
+	"firn.io/firn/host/attach"
 	"firn.io/firn/internal/block"
 )
 
@@ -45,4 +47,25 @@ func keyOf(context, secrets map[string]string) ([]byte, error) {
 			`the request has a key, but the volume would not be encrypted: make the claim again, with encrypted: "true" in its StorageClass`)
 	}
 	return nil, nil
+}
+
+// checkEncryption refuses a clone of a snapshot that no node could stage. Only the content tells whether that is
+// encrypted. A controller that cannot read it leaves the check to the node.
+func (c *controllerService) checkEncryption(ctx context.Context, snapshot string, p volumePlan) error {
+	if !p.encrypted && !p.mounted {
+		return nil
+	}
+	switch head, err := c.nbd.ReadHead(ctx, c.remote.Found, snapshot); {
+	case err != nil:
+		c.log.Warn("cannot tell whether the source of a clone is encrypted", "volume", p.from.volume, "err", err)
+	case p.encrypted && !attach.IsLUKS(head) && !isZero(head):
+		return block.Errorf(block.Invalid,
+			"volume %s is not encrypted, so its copy cannot be: use the class of the origin, or copy the files to a new claim",
+			p.from.volume)
+	case !p.encrypted && attach.IsLUKS(head):
+		return block.Errorf(block.Invalid,
+			`volume %s is encrypted, and so is its copy: use a class with encrypted: "true" and the Secret of the origin`,
+			p.from.volume)
+	}
+	return nil
 }

@@ -77,6 +77,12 @@ func (h *fakeHost) Unattended() (all []attach.View, err error) {
 	return all, nil
 }
 
+func (h *fakeHost) Idle() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.devices) == 0
+}
+
 func (h *fakeHost) Detach(volume string) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()

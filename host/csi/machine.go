@@ -2,9 +2,7 @@ package csi
 
 import (
 	"cmp"
-	"context"
 	"errors"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -34,41 +32,19 @@ func newMachine(m *attach.Machine, api remote.Cluster) *localHost {
 		exec.New())}
 }
 
-// blankBytes is how much of a device must read as zeros before a file system is made there. All file
-// systems and partition tables begin within it. On a new encrypted device, only this range reads as zeros.
-const blankBytes = attach.BlankBytes
-
-// isBlank reports whether the beginning of a device has no data.
-func isBlank(device string) (bool, error) {
-	f, err := os.Open(device)
-	if err != nil {
-		return false, err
-	}
-	defer f.Close()
-	head, err := io.ReadAll(io.LimitReader(f, blankBytes))
-	return !slices.ContainsFunc(head, func(b byte) bool { return b != 0 }), err
+// Idle implements host.
+func (m *localHost) Idle() bool {
+	devices, noDevices := attach.List(m.RunDir())
+	shared, noMounts := nfs.Mounts()
+	return len(devices)+len(shared) == 0 && cmp.Or(noDevices, noMounts) == nil
 }
 
-// Mount implements host. It formats a device only if the device is blank. The check in mount-utils is not
-// enough: blkid also finds nothing if it cannot read the device or does not recognize the content.
+// Mount implements host.
 func (m *localHost) Mount(device, target, fileSystem string, options []string) error {
-	found, err := m.mounts.GetDiskFormat(device)
+	readOnly := slices.Contains(options, "ro")
+	made, err := m.ensureFileSystem(device, fileSystem, readOnly)
 	if err != nil {
-		return block.Wrap(block.Internal, err, "look for a file system on %s with blkid", device)
-	}
-	if found == "" {
-		if blank, err := isBlank(device); err != nil {
-			return err
-		} else if !blank {
-			return block.Errorf(block.Busy,
-				"%s has data, but no file system: use it as a raw block volume, or clear its first MiB if nobody needs the data",
-				device)
-		}
-	} else if found == "crypto_LUKS" {
-		return block.Errorf(block.Busy,
-			"%s is encrypted: use a StorageClass with encrypted: \"true\" and the Secret of its origin", device)
-	} else if found != fileSystem {
-		return block.Errorf(block.Busy, "%s has %s, not %s: ask for that as the file system", device, found, fileSystem)
+		return err
 	}
 	if err := os.MkdirAll(target, 0o750); err != nil {
 		return err
@@ -76,23 +52,32 @@ func (m *localHost) Mount(device, target, fileSystem string, options []string) e
 	if fileSystem == "xfs" {
 		options = append(options, "nouuid") // a copy of the volume may be mounted, too
 	}
-	// A new volume has nothing to discard.
-	fresh := map[string][]string{"ext3": {"-E", "nodiscard"}, "ext4": {"-E", "nodiscard"}, "xfs": {"-K"}}
-	if fileSystem == "xfs" && found == "" { // the next node may have an older kernel
-		pinned, err := nfs.XFSOptions(context.Background(), device)
-		if err != nil {
+	if !made && !readOnly && fileSystem != "xfs" {
+		if err := m.repair(device); err != nil {
 			return err
 		}
-		fresh["xfs"] = append(fresh["xfs"], pinned...)
 	}
-	err = m.mounts.FormatAndMountSensitiveWithFormatOptions(device, target, fileSystem, options, nil, fresh[fileSystem])
-	if err == nil && found != "" && !slices.Contains(options, "ro") {
+	// FormatAndMount of mount-utils would format a device that blkid fails to read.
+	err = m.mounts.Mount(device, target, fileSystem, options)
+	if err == nil && !made && !readOnly {
 		// A clone may be larger than its snapshot. If the mount stayed, a repeated call would take it for done.
 		if err = m.Grow(device, target); err != nil {
 			err = errors.Join(err, m.Unmount(target))
 		}
 	}
 	return err
+}
+
+// repair runs fsck. Only errors that it has found and left are a reason not to mount.
+func (m *localHost) repair(device string) error {
+	const uncorrected = 4 // fsck(8)
+	out, err := m.mounts.Exec.Command("fsck", "-a", device).CombinedOutput()
+	if exit, ok := errors.AsType[exec.ExitError](err); ok && exit.ExitStatus() == uncorrected {
+		return block.Errorf(block.Internal,
+			"the file system on %s is damaged: take a snapshot, attach the volume and run fsck by hand: %s",
+			device, out)
+	}
+	return nil
 }
 
 // Bind implements host.
@@ -156,7 +141,7 @@ func (m *localHost) Slots(source string) ([]string, error) {
 
 // Grow implements host.
 func (m *localHost) Grow(device, mountedAt string) error {
-	_, err := mount.NewResizeFs(exec.New()).Resize(device, mountedAt)
+	_, err := mount.NewResizeFs(m.mounts.Exec).Resize(device, mountedAt)
 	return err
 }
 

@@ -28,6 +28,8 @@ type hostOps interface {
 	Adopt(ctx context.Context, volume string) error
 	// Find returns the device of a volume. The error has kind NotFound if there is none.
 	Find(volume string) (attach.View, error)
+	// Idle reports whether the machine is known to have neither devices nor shared file systems.
+	Idle() bool
 	// Unattended returns the devices that no process keeps connected.
 	Unattended() ([]attach.View, error)
 	// Detach disconnects the device of a volume, if there is one. The error has kind Busy if the device is in use.
@@ -69,6 +71,7 @@ type nodeService struct {
 	csi.UnimplementedNodeServer
 	*driver
 	host hostOps
+	self *registration
 }
 
 // NodeGetCapabilities implements csi.NodeServer.
@@ -90,15 +93,23 @@ func (n *nodeService) NodeGetCapabilities(context.Context,
 
 // NodeGetInfo implements csi.NodeServer. The node id is the host name, because Firn also uses the host name to say
 // which host has a volume.
-func (n *nodeService) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
-	name, err := os.Hostname()
-	return &csi.NodeGetInfoResponse{NodeId: name, AccessibleTopology: n.topology()}, err
+func (n *nodeService) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
+	n.self.renew(ctx)
+	// After an error, kubelet makes no more calls, so volumes that are here could not leave.
+	if err := n.self.conflict(); err != nil && n.host.Idle() {
+		return nil, err
+	}
+	return &csi.NodeGetInfoResponse{NodeId: n.self.request.Host, MaxVolumesPerNode: n.self.maxVolumes(),
+		AccessibleTopology: n.topology()}, nil
 }
 
 // NodeStageVolume implements csi.NodeServer.
 func (n *nodeService) NodeStageVolume(ctx context.Context,
 	r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
 	done := &csi.NodeStageVolumeResponse{}
+	if err := n.self.conflict(); err != nil {
+		return nil, err
+	}
 	if f, ok := dirOf(r.VolumeId); ok {
 		return done, n.stageDir(ctx, r, f)
 	}

@@ -88,8 +88,8 @@ func own(parameters map[string]string) (out []string) {
 	return out
 }
 
-// creation returns the request for a new volume. The valid parameters are the flags of `firn volume create`, and
-// encryptedKey.
+// creation returns the request for a new volume. The valid parameters are the flags of `firn volume create`,
+// encryptedKey and policyKey.
 func creation(name string, bytes int64, parameters map[string]string) (*api.CreateVolumeRequest, error) {
 	req := &api.CreateVolumeRequest{Name: name, SizeBytes: bytes, BlockSize: 512}
 	for _, p := range own(parameters) {
@@ -99,6 +99,8 @@ func creation(name string, bytes int64, parameters map[string]string) (*api.Crea
 			req.BlockSize, err = parseCount(key, value)
 		case encryptedKey:
 			_, err = isEncrypted(map[string]string{key: value})
+		case policyKey:
+			_, err = parsePolicy(value)
 		case "iops":
 			req.IopsLimit, err = settings.ParseIOPS(value)
 		case "bandwidth":
@@ -113,7 +115,7 @@ func creation(name string, bytes int64, parameters map[string]string) (*api.Crea
 			req.TierAfterSeconds, err = settings.ParseTier(value)
 		default:
 			err = block.Errorf(block.Invalid,
-				"unknown parameter %.80q: a StorageClass can have bandwidth, block-size, encrypted, iops, quota, replicas, tier",
+				"unknown parameter %.80q: a StorageClass can have backup-policy, bandwidth, block-size, encrypted, iops, quota, replicas, tier",
 				key)
 		}
 		if err != nil {

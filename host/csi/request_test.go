@@ -73,7 +73,7 @@ func TestBadRequests(t *testing.T) {
 		{func(r *csi.CreateVolumeRequest) { r.Name = "" }, codes.InvalidArgument, "no name"},
 		{func(r *csi.CreateVolumeRequest) { r.Parameters = map[string]string{"colour": "blue"} },
 			codes.InvalidArgument,
-			`unknown parameter "colour": a StorageClass can have bandwidth, block-size, encrypted, iops, quota, replicas, tier`},
+			`unknown parameter "colour": a StorageClass can have backup-policy, bandwidth, block-size, encrypted, iops, quota, replicas, tier`},
 		{func(r *csi.CreateVolumeRequest) { r.Parameters = map[string]string{"replicas": "many"} },
 			codes.InvalidArgument, "a whole number is needed"},
 		{func(r *csi.CreateVolumeRequest) { r.Parameters = map[string]string{"csi.storage.k8s.io/pvc/name": "x"} },

@@ -50,6 +50,9 @@ func startDriverWith(t *testing.T, api string, tls *certs.Mutual) (d *driver, so
 		v, err := d.controller.find(t.Context(), id)
 		return v.GetSizeBytes(), err
 	})}
+	self, err := newRegistration(d.controller.remote, Config{}, d.log)
+	must(t, err)
+	d.node.self = self
 	dir, err := os.MkdirTemp("", "csi") // a socket's path has at most 107 bytes
 	if err != nil {
 		t.Fatal(err)
@@ -77,7 +80,9 @@ func startDriverWith(t *testing.T, api string, tls *certs.Mutual) (d *driver, so
 // TestSanity runs the tests that the CSI project has for drivers, with mounted and with raw volumes.
 func TestSanity(t *testing.T) {
 	up := process.Up(t, t.TempDir())
-	_, socket := startDriver(t, up.API)
+	d, socket := startDriver(t, up.API)
+	process.Until(t, "the node has registered", func() bool { return d.node.self.renew(t.Context()) })
+	defer d.node.self.start()(t.Context())
 	gomega.RegisterFailHandler(ginkgo.Fail)
 	for _, kind := range []string{"mount", "block"} {
 		config := sanity.NewTestConfig()
@@ -91,10 +96,6 @@ func TestSanity(t *testing.T) {
 		ginkgo.Describe(kind, func() { sanity.GinkgoTest(&config) })
 	}
 	suite, report := ginkgo.GinkgoConfiguration()
-	suite.SkipStrings = []string{
-		// Firn does not know the nodes of Kubernetes. The driver gets their names from Kubernetes only.
-		"should fail when the node does not exist",
-	}
 	report.Succinct = true
 	ginkgo.RunSpecs(t, "csi-sanity", suite, report)
 }

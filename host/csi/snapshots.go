@@ -54,8 +54,12 @@ func (c *controllerService) snapshotsOf(ctx context.Context, v *api.Volume) (all
 }
 
 func presentSnapshot(volume string, s *api.Snapshot) *csi.Snapshot {
-	return &csi.Snapshot{SnapshotId: snapshotID(volume, s), SourceVolumeId: volume, SizeBytes: s.SizeBytes,
+	out := &csi.Snapshot{SnapshotId: snapshotID(volume, s), SourceVolumeId: volume, SizeBytes: s.SizeBytes,
 		CreationTime: &timestamppb.Timestamp{Seconds: s.Created}, ReadyToUse: s.State == "ready"}
+	if isGroup(s.Name) {
+		out.GroupSnapshotId = s.Name
+	}
+	return out
 }
 
 // CreateSnapshot implements csi.ControllerServer.
@@ -68,7 +72,7 @@ func (c *controllerService) CreateSnapshot(ctx context.Context,
 		return nil, block.Errorf(block.Invalid, "unknown parameter %.80q: a VolumeSnapshotClass has none", p[0])
 	}
 	name := nameFor(r.Name)
-	if isFirns(name) {
+	if isFirns(name) || isGroup(name) {
 		name = hashedName(name)
 	}
 	end, err := c.begin("snapshot " + name)

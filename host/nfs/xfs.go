@@ -33,14 +33,14 @@ var newerFeatures = []struct {
 
 // XFSOptions returns the options that keep this machine's mkfs.xfs from using features that older kernels
 // cannot mount. An mkfs.xfs refuses the name of a feature that it does not know, so XFSOptions asks what it
-// would make of target, a blank device or file. Nothing is written there.
+// would make of target, a device or file. Nothing is written there.
 func XFSOptions(ctx context.Context, target string) (options []string, err error) {
 	mkfs, err := findProgram("mkfs.xfs")
 	if err != nil {
 		return nil, err
 	}
 	// A failure is left to the real run, which fails in the same way and says why.
-	out, _ := exec.CommandContext(ctx, mkfs, "-N", target).Output()
+	out, _ := exec.CommandContext(ctx, mkfs, "-N", "-f", target).Output()
 	for _, f := range newerFeatures {
 		if strings.Contains(string(out), f.name+"=") {
 			options = append(options, f.section, f.name+"=0")

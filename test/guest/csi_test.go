@@ -44,7 +44,7 @@ func csiGuest(t *testing.T, server *process.Role, cfg Config, programs ...string
 		t.Fatalf("build %v: %v\n%s", programs, err, out)
 	}
 	controller := process.Launch(t, process.Firn, "csi", "--controller", "--endpoint", "unix://"+n.socket,
-		"--api", server.API)
+		"--api", server.API, "--gateway", server.NBD)
 	cfg.Programs = append(cfg.Programs, "blkid", "fsck", "fsck.ext4", "mount", "umount")
 	cfg.Modules = append(cfg.Modules, "loop")
 	n.Guest = storageGuest(t, cfg)
@@ -113,7 +113,7 @@ func TestCSI(t *testing.T) {
 	if long {
 		programs = append(programs, "github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity")
 	}
-	n := csiGuest(t, server, Config{}, programs...)
+	n := csiGuest(t, server, Config{Programs: []string{"strace", "debugfs"}}, programs...)
 	begin := time.Now()
 	id := n.create("pvc-1", mounted)
 	stage := fmt.Sprintf(`"volumeId":%q,"stagingTargetPath":"/run/stage"`, id)
@@ -170,6 +170,8 @@ func TestCSI(t *testing.T) {
 	}
 
 	n.clone(id)
+	n.interruptedMkfs("ext4")
+	n.interruptedMkfs("xfs")
 	n.rawVolume()
 	n.rawReaders()
 	n.lost(id)
@@ -213,7 +215,28 @@ func (n *csiNode) clone(id string) {
 	n.controller("DeleteSnapshot", fmt.Sprintf(`{"snapshotId":%q}`, taken.Snapshot.SnapshotID), &struct{}{})
 }
 
-// sanity runs what the CSI project tests of nodes, with real devices and mounts.
+// interruptedMkfs kills the first mkfs of a volume. The next call repeats it, and no later one does.
+func (n *csiNode) interruptedMkfs(fileSystem string) {
+	use := strings.Replace(mounted, "ext4", fileSystem, 1)
+	stage := fmt.Sprintf(`"volumeId":%q,"stagingTargetPath":"/run/new"`, n.create("pvc-"+fileSystem, use))
+	mkfs := n.Run("which mkfs." + fileSystem)
+	aside := "/tmp/" + filepath.Base(mkfs)
+	n.Run(fmt.Sprintf(`cp %[1]s %[2]s; rm %[1]s
+		printf '#!/bin/sh\nexec strace -o /dev/null -e inject=pwrite64:when=30:signal=KILL %[2]s "$@"' > %[1]s
+		chmod +x %[1]s`, mkfs, aside))
+	if out, exit := n.tryNode("Node/NodeStageVolume", "{"+stage+","+use+"}"); exit == 0 ||
+		!strings.Contains(out, "killed") {
+		n.t.Fatalf("mkfs was not killed: %s", out)
+	}
+	n.Run("mv " + aside + " " + mkfs)
+	for _, lines := range []string{"1", "2"} {
+		n.node("Node/NodeStageVolume", "{"+stage+","+use+"}")
+		n.prints("echo kept >> /run/new/f; wc -l < /run/new/f", lines)
+		n.node("Node/NodeUnstageVolume", "{"+stage+"}")
+	}
+}
+
+// sanity runs all tests of the CSI project, with real devices and mounts.
 func (n *csiNode) sanity() {
 	n.Run("kill $(cat /tmp/csi.pid)")
 	n.until("the end of the driver", "! kill -0 $(cat /tmp/csi.pid) 2> /dev/null")
@@ -221,7 +244,7 @@ func (n *csiNode) sanity() {
 	for _, kind := range []string{"mount", "block"} {
 		n.Run(`csi-sanity --csi.endpoint unix:/run/csi.sock --csi.testvolumesize 67108864 \
 			--csi.testvolumeexpandsize 134217728 --csi.mountdir /run/sanity --csi.stagingdir /run/sanity-stage \
-			--ginkgo.focus "Node Service" --ginkgo.v --csi.testvolumeaccesstype ` + kind)
+			--ginkgo.v --csi.testvolumeaccesstype ` + kind)
 	}
 }
 

@@ -258,7 +258,7 @@ type tool struct{ program, debian string }
 
 var needed = []tool{
 	{"nbdinfo", "libnbd-bin"}, {"nbdcopy", "libnbd-bin"}, {"nbdfuse", "libnbd-bin"}, {"qemu-img", "qemu-utils"},
-	{"qemu-io", "qemu-utils"},
+	{"qemu-io", "qemu-utils"}, {"strace", "strace"},
 	{"fio", "fio"}, {"chromium", "chromium"}, {"nbdkit", "nbdkit"}, {"mkfs.ext4", "e2fsprogs"},
 	{"mkfs.xfs", "xfsprogs"}, {"mkfs.btrfs", "btrfs-progs"}, {"etcd", "etcd-server"},
 	{"fusermount3", "fuse3"}, {"losetup", "mount"}, {"dockerd", "docker.io"}, {"docker-compose", "docker-compose"},

@@ -15,6 +15,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
@@ -62,7 +63,7 @@ func volumeNotes(v *api.Volume) string {
 		out = append(out, "restoring")
 	}
 	if v.Parent != "" {
-		out = append(out, "clone of "+v.Parent)
+		out = append(out, "clone of "+meta.DescribeParent(v.Parent))
 	}
 	if v.Snapshots > 0 {
 		out = append(out, fmt.Sprintf("%d %s", v.Snapshots, textfmt.Plural(int(v.Snapshots), "snapshot")))
