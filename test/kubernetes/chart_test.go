@@ -1,38 +1,29 @@
+//go:build suites
+
 package kubernetes
 
 import (
-	"bufio"
-	"errors"
-	"io"
+	"flag"
 	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
-
-	snapshots "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumesnapshot/v1"
-	"helm.sh/helm/v4/pkg/chart/common"
-	chartutil "helm.sh/helm/v4/pkg/chart/common/util"
-	"helm.sh/helm/v4/pkg/chart/v2/lint"
-	"helm.sh/helm/v4/pkg/chart/v2/lint/support"
-	"helm.sh/helm/v4/pkg/chart/v2/loader"
-	"helm.sh/helm/v4/pkg/engine"
-	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/runtime/serializer"
-	"k8s.io/apimachinery/pkg/util/yaml"
-	"k8s.io/client-go/kubernetes/scheme"
 
 	"firn.io/firn/test/process"
 )
 
-// TestMain works in the root of the repository, so that firn is built with its own module's versions.
-func TestMain(m *testing.M) {
-	if err := errors.Join(os.Chdir("../.."), snapshots.AddToScheme(scheme.Scheme)); err != nil {
-		panic(err)
-	}
-	os.Exit(process.Main(m))
-}
+var (
+	helm    = flag.String("helm", "", "the program helm (default: build it from programs/)")
+	rewrite = flag.Bool("rewrite", false, "write the plain manifests to deploy/kubernetes")
+)
 
-const deploy = "deploy/kubernetes/"
+const (
+	deploy = "../../deploy/kubernetes/"
+	chart  = deploy + "chart"
+	three  = "servers.enabled=true,servers.nodes={a,b,c}"
+)
 
 func must(t *testing.T, err error) {
 	t.Helper()
@@ -41,101 +32,176 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func read(t *testing.T, path string) string {
+// tryHelm runs Helm for the oldest Kubernetes that the chart allows.
+func tryHelm(t *testing.T, args ...string) process.Result {
 	t.Helper()
-	text, err := os.ReadFile(path)
-	must(t, err)
-	return string(text)
+	if *helm == "" {
+		// With the flags of `make test-kubernetes`, so that the two share Go's cache.
+		*helm = strings.TrimSpace(process.Run(t, "env", "GOFLAGS=-trimpath '-gcflags=all=-l -dwarf=false'",
+			"go", "-C", "programs", "tool", "-n", "helm"))
+	}
+	return process.Try(t, *helm, append(args, "--namespace=kube-system", "--kube-version=1.29.0")...)
 }
 
-// decode returns the objects of a manifest. Unknown kinds, and fields that are unknown, repeated or of
-// the wrong type, fail the test.
-func decode(t *testing.T, text string) (all []runtime.Object) {
+// objects are what a chart makes, each with a first line that names its template.
+type objects []string
+
+func render(t *testing.T, dir string, set ...string) objects {
 	t.Helper()
-	strict := serializer.NewCodecFactory(scheme.Scheme, serializer.EnableStrict).UniversalDeserializer()
-	for documents := yaml.NewYAMLReader(bufio.NewReader(strings.NewReader(text))); ; {
-		document, err := documents.Read()
-		if errors.Is(err, io.EOF) {
-			return all
+	values := "--set=" + strings.Join(set, ",")
+	if r := tryHelm(t, "lint", "--strict", dir, values); r.Exit != 0 {
+		t.Fatal(r.Stdout, r.Stderr)
+	}
+	r := tryHelm(t, "template", "firn", dir, values)
+	if r.Exit != 0 {
+		t.Fatal(r.Stderr)
+	}
+	return strings.Split(r.Stdout, "---\n")[1:]
+}
+
+// get returns the object KIND/NAME, or "".
+func (all objects) get(object string) string {
+	kind, name, _ := strings.Cut(object, "/")
+	for _, text := range all {
+		if strings.Contains(text, "\nkind: "+kind+"\nmetadata:\n  name: "+name+"\n") {
+			return text
 		}
+	}
+	return ""
+}
+
+func TestPlainManifests(t *testing.T) {
+	const made = "# Made from the chart by `go test -tags suites ./test/kubernetes -rewrite`.\n"
+	files := map[string]string{
+		"driver.yaml": "# The driver for Kubernetes.\n" + made,
+		"snapshots.yaml": "# Snapshots, for a cluster with the CustomResourceDefinitions and the controller of\n" +
+			"# kubernetes-csi/external-snapshotter.\n" + made,
+	}
+	for _, object := range render(t, chart, "snapshots=true") {
+		source, text, _ := strings.Cut(object, "\n")
+		name := "driver.yaml"
+		if strings.HasSuffix(source, "/snapshots.yaml") {
+			name = "snapshots.yaml"
+		}
+		files[name] += strings.TrimSpace(text) + "\n---\n"
+	}
+	for name, text := range files {
+		text = strings.TrimSuffix(text, "---\n")
+		if *rewrite {
+			must(t, os.WriteFile(deploy+name, []byte(text), 0o644))
+		}
+		plain, err := os.ReadFile(deploy + name)
 		must(t, err)
-		object, _, err := strict.Decode(document, nil, nil)
-		if err != nil {
-			t.Fatalf("%v\n%s", err, document)
-		}
-		all = append(all, object)
-	}
-}
-
-// examples returns the objects that the manual shows.
-func examples(t *testing.T) (all []runtime.Object) {
-	t.Helper()
-	block := regexp.MustCompile("(?s)```yaml\n(apiVersion.*?)```")
-	for _, found := range block.FindAllStringSubmatch(read(t, "docs/guide/howto/kubernetes.md"), -1) {
-		all = append(all, decode(t, found[1])...)
-	}
-	return all
-}
-
-// template does what `helm lint --strict` and `helm template` do, and returns the manifests by file name.
-func template(t *testing.T, values map[string]any) map[string]string {
-	t.Helper()
-	version, err := common.ParseKubeVersion("1.29.0") // the oldest that the chart allows
-	must(t, err)
-	for _, m := range lint.RunAll(deploy+"chart", values, "kube-system", lint.WithKubeVersion(version)).Messages {
-		if m.Severity > support.InfoSev {
-			t.Error(m)
-		}
-	}
-	chart, err := loader.Load(deploy + "chart")
-	must(t, err)
-	all, err := chartutil.ToRenderValues(chart, values, common.ReleaseOptions{Name: "firn", Namespace: "kube-system"},
-		nil)
-	must(t, err)
-	files, err := engine.Render(chart, all)
-	must(t, err)
-	out := map[string]string{}
-	for path, text := range files {
-		out[strings.TrimPrefix(path, "firn-csi/templates/")] = strings.TrimLeft(text, "\n")
-	}
-	return out
-}
-
-// TestChart: Helm makes the plain manifests of the chart, and valid ones with other values.
-func TestChart(t *testing.T) {
-	usual := template(t, map[string]any{"snapshots": true})
-	other := template(t, map[string]any{"snapshots": true, "driver": "second.firn.io", "storageClass": "second",
-		"kubelet": "/var/snap/kubelet", "parameters": map[string]any{"replicas": 3, "encrypted": true},
-		"settings": map[string]any{"FIRN_ZONE": "a", "FIRN_INSECURE": false}})
-	for _, name := range []string{"driver.yaml", "snapshots.yaml"} {
-		if usual[name] != read(t, deploy+name) {
-			t.Errorf("%s is not what Helm makes:\n%s", name, usual[name])
-		}
-		if a, b := len(decode(t, usual[name])), len(decode(t, other[name])); a < 4 || a != b {
-			t.Errorf("%s has %d objects, and with other values %d", name, a, b)
+		if string(plain) != text {
+			t.Errorf("%s is not what the chart makes: run this test with -rewrite", name)
 		}
 	}
 }
 
-// TestNodesHaveTheirOwnCredentials: no node's driver gets the controller's secret.
-func TestNodesHaveTheirOwnCredentials(t *testing.T) {
-	files := template(t, map[string]any{"snapshots": true, "nodeCredentials": "/etc/firn/cluster",
-		"controllerNodes": map[string]any{"firn.io/controller": true}})
-	controller, node, _ := strings.Cut(files["driver.yaml"], "kind: DaemonSet")
-	if strings.Contains(node, "secretName") || !strings.Contains(node, "/etc/firn/cluster") {
-		t.Errorf("the nodes:\n%s", node)
-	}
-	for _, text := range []string{controller, files["snapshots.yaml"]} {
-		if !strings.Contains(text, "secretName") || !strings.Contains(text, `firn.io/controller: "true"`) {
-			t.Errorf("a controller:\n%s", text)
+func TestValues(t *testing.T) {
+	const (
+		class      = "StorageClass/firn"
+		controller = "Deployment/firn-csi-controller"
+		snapshots  = "Deployment/firn-csi-snapshots"
+		server     = "Deployment/firn-server"
+		node       = "DaemonSet/firn-csi-node"
+		keeper     = "DaemonSet/firn-csi-keeper"
+	)
+	// An object must have each text, and lack each one that begins with "!".
+	for set, wants := range map[string]map[string][]string{
+		"": {snapshots: {"!kind"}, server: {"!kind"}, class: {"!parameters", "!is-default"},
+			node: {"--external-keeper"}, keeper: {"OnDelete", "!Probe"}},
+		"keeper.enabled=false": {node: {"--node", "!--external-keeper"}, keeper: {"!kind"}},
+		"snapshots=true": {snapshots: {"CSIVolumeGroupSnapshot=false"},
+			"ClusterRole/firn-csi-snapshots": {"volumesnapshot", "!groupsnapshot"}},
+		"snapshots=true,groupSnapshots=true": {snapshots: {"CSIVolumeGroupSnapshot=true"},
+			"VolumeGroupSnapshotClass/firn": {"csi.firn.io"}},
+		"parameters.iops=2000000,parameters.encrypted=true,defaultClass=true,reclaimPolicy=Retain": {
+			class: {`iops: "2000000"`, `encrypted: "true"`, `is-default-class: "true"`, "Retain"}},
+		"snapshots=true,nodeCredentials=/etc/firn/cluster,controllerNodes.trusted=true": {
+			node: {"/etc/firn/cluster", "!secretName"}, keeper: {"/etc/firn/cluster", "!secretName"},
+			controller: {"firn-csi-tls", `trusted: "true"`}, snapshots: {"firn-csi-tls", `trusted: "true"`}},
+		three: {class: {`replicas: "3"`}, "ConfigMap/firn-csi": {"FIRN_PROFILE", "!INSECURE", "!example.com"},
+			server:     {"replicas: 3", "--initial-servers=3", "!insecure"},
+			controller: {"firn-join-controller", "!firn-join-server"},
+			node:       {"firn-join-node", "!firn-join-controller", "!firn-join-server"}, keeper: {"!firn-join"}},
+		three + ",servers.createSecrets=false,parameters.replicas=1": {class: {`replicas: "1"`},
+			"Secret/firn-join-server": {"!kind"}},
+		three + ",servers.folders={/mnt/x=5G},servers.devices.b={/dev/y}": {
+			"ConfigMap/firn-server": {`a.yaml: "disk:\n- /mnt/x=5G"`, `b.yaml: "disk:\n- /mnt/x=5G\n- /dev/y"`},
+			server:                  {`{path: "/mnt/x", type: Directory}`, "mountPath: /dev"}},
+	} {
+		all := render(t, chart, set)
+		for object, texts := range wants {
+			for _, want := range texts {
+				if text, lacks := strings.CutPrefix(want, "!"); strings.Contains(all.get(object), text) == lacks {
+					t.Errorf("with %q, %s fails %q:\n%s", set, object, want, all.get(object))
+				}
+			}
 		}
 	}
-	decode(t, files["driver.yaml"])
-	decode(t, files["snapshots.yaml"])
 }
 
-func TestExamples(t *testing.T) {
-	if n := len(examples(t)) + len(decode(t, read(t, deploy+"postgres.yaml"))); n < 6 {
-		t.Errorf("only %d examples", n)
+// TestWhatRestarts: a change restarts the pods that read it, and no others.
+func TestWhatRestarts(t *testing.T) {
+	workload := regexp.MustCompile(`kind: (?:Deployment|DaemonSet)\nmetadata:\n  name: firn-(.*)`)
+	before := render(t, chart, three, "snapshots=true")
+	for change, want := range map[string]string{
+		"settings.FIRN_LOG_LEVEL=debug":   "csi-controller csi-node csi-snapshots",
+		"servers.settings.FIRN_MEMORY=1G": "server",
+		"servers.devices.a={/dev/x}":      "server",
+		"servers.image=other":             "server",
+		"servers.nodes={c,b,a}":           "",
+		"console.type=NodePort":           "",
+	} {
+		var changed []string
+		for _, text := range render(t, chart, three, "snapshots=true", change) {
+			if m := workload.FindStringSubmatch(text); m != nil && !slices.Contains(before, text) {
+				changed = append(changed, m[1])
+			}
+		}
+		slices.Sort(changed)
+		if got := strings.Join(changed, " "); got != want {
+			t.Errorf("%s restarts %q, want %q", change, got, want)
+		}
+	}
+}
+
+func TestBadValues(t *testing.T) {
+	for set, want := range map[string]string{
+		"servers.enabled=true":                                  "name three or more nodes",
+		"servers.nodes={a,b,c}":                                 "also set servers.enabled",
+		"servers.enable=true":                                   "'enable' not allowed",
+		"groupSnapshots=true":                                   "also set snapshots",
+		"resources.keeper.limits.memory=1Gi":                    "remove resources.keeper.limits.memory",
+		"keeper.enabled=false,resources.node.limits.memory=1Gi": "remove resources.node.limits.memory",
+		three + ",servers.nodes={a}":                            "lower parameters.replicas",
+		three + ",servers.nodes={a,b}":                          "neither may ever stop",
+		three + ",servers.nodes={a,b,b}":                        "/servers/nodes",
+		three + ",parameters.replicas=5":                        "name more nodes",
+		three + ",servers.data=data":                            "/servers/data",
+		three + ",servers.devices.a={/mnt/x}":                   "/servers/devices/a",
+		three + ",servers.devices.d={/dev/x}":                   "not in servers.nodes",
+		three + ",nodeCredentials=/etc/firn":                    "remove nodeCredentials",
+	} {
+		if r := tryHelm(t, "template", chart, "--set", set); r.Exit == 0 || !strings.Contains(r.Stderr, want) {
+			t.Errorf("%s: exit %d, %q; want %q", set, r.Exit, r.Stderr, want)
+		}
+	}
+}
+
+// TestReusedValues: `helm upgrade --reuse-values` gives the templates the defaults of the older chart.
+func TestReusedValues(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.CopyFS(dir, os.DirFS(chart)))
+	old := process.Run(t, "git", "show", "b4fa68ff:deploy/kubernetes/chart/values.yaml")
+	must(t, os.WriteFile(filepath.Join(dir, "values.yaml"), []byte(old), 0o644))
+	all := render(t, dir, "snapshots=true")
+	if class := all.get("StorageClass/firn"); class != render(t, chart).get("StorageClass/firn") {
+		t.Errorf("Kubernetes would refuse to change the class to\n%s", class)
+	}
+	if !strings.Contains(all.get("Deployment/firn-csi-controller"), "replicas: 2") ||
+		strings.Contains(all.get("DaemonSet/firn-csi-node"), "--external-keeper") {
+		t.Errorf("the driver is not as before:\n%s", all)
 	}
 }

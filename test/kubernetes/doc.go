@@ -1,4 +1,3 @@
-// Package kubernetes tests the chart, the manifests and the driver with Helm's and Kubernetes' own
-// libraries. It is a separate module, so that Firn does not depend on them. Compiling them takes minutes,
-// so only `make test-long` runs it.
+// Package kubernetes tests what Helm makes of the chart, without a cluster. The tests have the build
+// tag suites, since Helm takes minutes to compile. Those in test/kubelab install the chart.
 package kubernetes

@@ -3,23 +3,17 @@ package cli
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
-	"text/template"
 
-	"github.com/spf13/pflag"
 	"gopkg.in/yaml.v3"
 
 	"firn.io/firn/cmd/firn/console"
 )
-
-var writeManifests = flag.Bool("write-manifests", false, "write the manifests that the chart makes to deploy/kubernetes")
 
 const deploy = "../../../deploy/kubernetes"
 
@@ -36,55 +30,28 @@ type manifest struct {
 
 type pod struct {
 	Containers []struct {
-		Name, Image  string
-		Args         []string
-		VolumeMounts []struct{ Name, MountPath string } `yaml:"volumeMounts"`
+		Name, Image   string
+		Args          []string
+		VolumeMounts  []struct{ Name, MountPath string } `yaml:"volumeMounts"`
+		Resources     struct{ Requests map[string]string }
+		LivenessProbe any `yaml:"livenessProbe"`
 	}
-	Volumes []struct{ Name string }
+	HostNetwork bool `yaml:"hostNetwork"`
+	Token       any  `yaml:"automountServiceAccountToken"`
+	Volumes     []struct{ Name string }
 }
 
-// render makes a template of the chart a manifest. The templates use nothing of Helm but quote.
-func render(t *testing.T, name string, change func(values map[string]any)) string {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join(deploy, "chart/values.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	values := map[string]any{}
-	if err := yaml.Unmarshal(text, &values); err != nil {
-		t.Fatal(err)
-	}
-	change(values)
-	page, err := template.New(name).Funcs(template.FuncMap{"quote": strconv.Quote}).Option("missingkey=error").
-		ParseFiles(filepath.Join(deploy, "chart/templates", name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var out bytes.Buffer
-	if err := page.Execute(&out, map[string]any{"Values": values, "Release": map[string]string{"Namespace": "kube-system"}}); err != nil {
-		t.Fatal(err)
-	}
-	return strings.TrimLeft(out.String(), "\n")
-}
-
-// TestManifests: the plain manifests are what the chart makes of its values, and the driver has the flags
-// that they give it.
+// TestManifests: the driver has the flags that the plain manifests give it. test/kubernetes compares
+// those with the chart.
 func TestManifests(t *testing.T) {
 	command := CSI(&console.Remote{Console: &console.Console{}}, "")
 	for _, name := range []string{"driver.yaml", "snapshots.yaml"} {
-		text := render(t, name, func(values map[string]any) { values["snapshots"] = true })
-		path := filepath.Join(deploy, name)
-		if *writeManifests {
-			if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if plain, err := os.ReadFile(path); err != nil || string(plain) != text {
-			t.Errorf("%s is not what the chart makes (%v): run `go test ./cmd/firn/cli -run TestManifests -write-manifests`",
-				path, err)
+		text, err := os.ReadFile(filepath.Join(deploy, name))
+		if err != nil {
+			t.Fatal(err)
 		}
 		objects := 0
-		for d := yaml.NewDecoder(strings.NewReader(text)); ; objects++ {
+		for d := yaml.NewDecoder(bytes.NewReader(text)); ; objects++ {
 			var m manifest
 			if err := d.Decode(&m); errors.Is(err, io.EOF) {
 				break
@@ -106,24 +73,26 @@ func TestManifests(t *testing.T) {
 			t.Errorf("%s has only %d objects", name, objects)
 		}
 	}
-	if text := render(t, "snapshots.yaml", func(map[string]any) {}); text != "" {
-		t.Errorf("snapshots are made although nobody wants them:\n%s", text)
-	}
 }
 
 func checkPod(t *testing.T, name string, p pod) {
 	t.Helper()
+	if p.HostNetwork && p.Token != false {
+		t.Errorf("%s gives each node a token for the API server", name)
+	}
 	for _, c := range p.Containers {
 		if c.Name == "firn" {
-			command := CSI(&console.Remote{Console: &console.Console{}}, "")
-			if err := command.ParseFlags(c.Args[1:]); err != nil || c.Args[0] != "csi" {
+			command, args, err := CSI(&console.Remote{Console: &console.Console{}}, "").Find(c.Args[1:])
+			err = errors.Join(err, command.ParseFlags(args), command.ValidateArgs(command.Flags().Args()))
+			if err != nil || c.Args[0] != "csi" {
 				t.Errorf("%s: firn %v: %v", name, c.Args, err)
 			}
-			given := 0
-			command.Flags().Visit(func(*pflag.Flag) { given++ })
-			if given != 3 {
-				t.Errorf("%s: %d flags are given", name, given)
-			}
+		}
+		if len(c.Resources.Requests) != 2 {
+			t.Errorf("%s: container %s requests %v, want CPU and memory", name, c.Name, c.Resources.Requests)
+		}
+		if c.Name != "firn" && c.LivenessProbe == nil {
+			t.Errorf("%s: sidecar %s has no probe", name, c.Name)
 		}
 		for _, m := range c.VolumeMounts {
 			if !slices.ContainsFunc(p.Volumes, func(v struct{ Name string }) bool { return v.Name == m.Name }) {

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: firn-csi
-description: Volumes of a Firn cluster for Kubernetes
+description: Replicated volumes for Kubernetes, from a Firn cluster outside it or on its own disks
 type: application
-version: 0.1.0
+version: 0.2.0
 kubeVersion: ">=1.29.0-0"

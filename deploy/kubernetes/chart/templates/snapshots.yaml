@@ -1,12 +1,19 @@
 {{- if .Values.snapshots }}
-# Snapshots, for a cluster with the CustomResourceDefinitions and the controller of
-# kubernetes-csi/external-snapshotter. Made from deploy/kubernetes/chart.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
   name: {{ .Values.storageClass }}
 driver: {{ .Values.driver }}
 deletionPolicy: Delete
+{{- if .Values.groupSnapshots }}
+---
+apiVersion: groupsnapshot.storage.k8s.io/v1
+kind: VolumeGroupSnapshotClass
+metadata:
+  name: {{ .Values.storageClass }}
+driver: {{ .Values.driver }}
+deletionPolicy: Delete
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -22,6 +29,17 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotcontents/status]
     verbs: [update, patch]
+  {{- if .Values.groupSnapshots }}
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotclasses]
+    verbs: [get, list, watch]
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents]
+    verbs: [get, list, watch, update, patch]
+  - apiGroups: [groupsnapshot.storage.k8s.io]
+    resources: [volumegroupsnapshotcontents/status]
+    verbs: [update, patch]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -48,31 +66,11 @@ spec:
   template:
     metadata:
       labels: {app: firn-csi-snapshots}
+      {{- include "firn.checksum" . | nindent 6 }}
     spec:
-      serviceAccountName: firn-csi
-{{- if .Values.controllerNodes }}
-      nodeSelector:
-{{- range $name, $value := .Values.controllerNodes }}
-        {{ $name }}: {{ $value | quote }}
-{{- end }}
-{{- end }}
+      {{- include "firn.controllerPod" . | nindent 6 }}
       containers:
-        - name: firn
-          image: {{ .Values.image }}
-          args: [csi, --controller, "--endpoint=unix:///csi/csi.sock", "--driver={{ .Values.driver }}"]
-          envFrom:
-            - configMapRef: {name: firn-csi}
-          volumeMounts:
-            - {name: socket, mountPath: /csi}
-            - {name: tls, mountPath: /tls, readOnly: true}
-        - name: snapshotter
-          image: {{ .Values.sidecars.snapshotter }}
-          args: ["--csi-address=/csi/csi.sock", --leader-election, "--timeout=60s"]
-          volumeMounts:
-            - {name: socket, mountPath: /csi}
-      volumes:
-        - name: socket
-          emptyDir: {}
-        - name: tls
-          secret: {secretName: firn-csi-tls, optional: true}
+        {{- include "firn.controller" . | nindent 8 }}
+        {{- include "firn.sidecar" (list . "snapshotter" 8080) | nindent 8 }}
+            - --feature-gates=CSIVolumeGroupSnapshot={{ .Values.groupSnapshots | default false }}
 {{- end }}
