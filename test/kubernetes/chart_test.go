@@ -176,7 +176,7 @@ func TestBadValues(t *testing.T) {
 		"resources.keeper.limits.memory=1Gi":                    "remove resources.keeper.limits.memory",
 		"keeper.enabled=false,resources.node.limits.memory=1Gi": "remove resources.node.limits.memory",
 		three + ",servers.nodes={a}":                            "lower parameters.replicas",
-		three + ",servers.nodes={a,b}":                          "neither may ever stop",
+		three + ",servers.nodes={a,b}":                          "no majority",
 		three + ",servers.nodes={a,b,b}":                        "/servers/nodes",
 		three + ",parameters.replicas=5":                        "name more nodes",
 		three + ",servers.data=data":                            "/servers/data",

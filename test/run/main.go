@@ -229,7 +229,7 @@ func selected() []part {
 	}
 	if *long {
 		parts = append(parts, part{"kubernetes", func(r *report) {
-			command(r, "go", "-C", "test/kubernetes", "test", "-count=1", "-timeout", "15m", ".")
+			command(r, "go", "test", "-tags", "suites", "-count=1", "-timeout", "25m", "./test/kubernetes")
 		}, mainLane}, part{"mutants", func(r *report) { command(r, "go", "run", "./test/mutants") }, mainLane})
 	}
 	if *only == "" {

@@ -17,7 +17,7 @@
 {{- fail "servers.nodes is empty: name three or more nodes of `kubectl get nodes` whose disks are to hold the data, as in --set 'servers.nodes={a,b,c}'" }}
 {{- end }}
 {{- if eq $count 2 }}
-{{- fail "servers.nodes has two nodes, and of two servers neither may ever stop: name three or more, or one for a trial" }}
+{{- fail "servers.nodes has two nodes, and two servers have no majority when one fails: name three or more, or one for a trial" }}
 {{- end }}
 {{- $replicas := (.Values.parameters).replicas | default 3 | int }}
 {{- if lt $count $replicas }}
