@@ -74,6 +74,8 @@ type deviceAttachment struct {
 	// key is the encryption key that came with a request to the keeper. If set, it is used instead of --key-file
 	// or --key-command.
 	key []byte
+	// clusters is nil outside the keeper.
+	clusters *sharedClusters
 
 	// mu guards the state field and the state file.
 	mu    sync.Mutex

@@ -34,6 +34,14 @@ func (a *deviceAttachment) findCluster(ctx context.Context) (stop func(), _ erro
 			search.Gateways = last.Gateways
 		}
 	}
+	use := func(c locate.Cluster) {
+		a.cfg.Directory, a.cfg.Credentials = c, c.Path()
+		a.state.Profile, a.state.Chosen = c.Path(), len(search.Gateways) > 0
+	}
+	if cluster, stop := a.clusters.use(search, nil); cluster != nil {
+		use(cluster)
+		return stop, nil
+	}
 	cluster, err := search.Find(ctx, daemon.StartTime, progress.Discard) // Follow logs what lasts
 	if err != nil && search.Profile != a.options.Search.Profile {        // the old profile is gone
 		search = a.options.Search
@@ -42,8 +50,11 @@ func (a *deviceAttachment) findCluster(ctx context.Context) (stop func(), _ erro
 	if err != nil || cluster == nil {
 		return func() {}, err
 	}
-	a.cfg.Directory = cluster
-	a.state.Profile, a.state.Chosen = cluster.Path(), len(search.Gateways) > 0
+	if cluster, stop := a.clusters.use(search, cluster); cluster != nil {
+		use(cluster)
+		return stop, nil
+	}
+	use(cluster)
 	return locate.Follow(ctx, cluster, a.options.RunDir, a.log, func() {
 		if v := a.view(); v.Device != "" && v.Profile != cluster.Path() {
 			a.record(func(v *View) { v.Profile = cluster.Path() })

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"sync"
@@ -41,6 +42,8 @@ type deviceDaemon struct {
 	// mounting has the mount points whose relays are starting.
 	mounting sync.Map
 	turns    attach.Turns
+	survey   attach.Survey
+	clusters sharedClusters
 	// tasks are the goroutines of devices and calls.
 	tasks   sync.WaitGroup
 	mu      sync.Mutex
@@ -68,6 +71,8 @@ func (k *deviceDaemon) serve(ctx context.Context, l net.Listener, idle <-chan ti
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	k.devices = map[string]*keptDevice{}
+	k.clusters.log = k.log
+	k.tasks.Go(func() { k.survey.Run(ctx) })
 	listeners := accept.New()
 	var err error
 	k.tasks.Go(func() {
@@ -86,6 +91,7 @@ func (k *deviceDaemon) serve(ctx context.Context, l net.Listener, idle <-chan ti
 		k.mu.Unlock()
 	}
 	listeners.Close()
+	cancel()
 	k.tasks.Wait()
 	if errors.Is(err, accept.ErrClosed) {
 		return nil
@@ -211,7 +217,8 @@ func (k *deviceDaemon) attachment(r daemonRequest) (*deviceAttachment, error) {
 	k.tls, k.certificates = o.TLS, o.certificates
 	k.mu.Unlock()
 	o.Key.Encrypt, cfg.Turns = r.Key != nil, &k.turns
-	return &deviceAttachment{cfg: cfg, options: o, files: attachFiles{o.RunDir, r.Volume},
+	cfg.Survey, cfg.Credentials = &k.survey, fmt.Sprintf("%q", []string{o.TLS.CA, o.TLS.Cert, o.TLS.Key})
+	return &deviceAttachment{cfg: cfg, options: o, files: attachFiles{o.RunDir, r.Volume}, clusters: &k.clusters,
 		adoptOnly: r.Do == doAdopt, key: r.Key, state: View{DeviceDaemon: true}}, nil
 }
 

@@ -125,6 +125,10 @@ type Config struct {
 	// Turns limits how many devices query a server at once. A process with many devices should give them all the
 	// same Turns. nil means no limit.
 	Turns *Turns
+	// Survey, if set, watches the server for this device and others. Devices with the same Credentials then share
+	// connections for that, so they must have the same TLS and Token.
+	Survey      *Survey
+	Credentials string
 	// Kernel is the driver. nil means this machine's.
 	Kernel Kernel
 	// Log receives the device's messages. If it is nil, they are discarded.
@@ -203,6 +207,10 @@ type Device struct {
 	// while the device leaves a server (see leave.go). Only Run uses it.
 	hasty   bool
 	growing bool
+	// answered is when the server was last known to work. Only probe uses it.
+	answered clock.Instant
+	// apart is true if the device's own last query has failed. Survey then does not ask for it, lest it delay others.
+	apart atomic.Bool
 	// hurt is signaled when a connection may be dead.
 	hurt chan struct{}
 	// stopping is signaled when a server reports that it is shutting down. It carries the device's status

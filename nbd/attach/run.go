@@ -490,7 +490,7 @@ func (d *Device) options(addr string, number uint32) client.Options {
 func (d *Device) enter(ctx context.Context, addr string, number uint32) (int, client.Export, error) {
 	ctx, cancel := context.WithTimeout(ctx, enterTime)
 	defer cancel()
-	nc, export, err := client.Enter(ctx, addr, d.options(addr, number))
+	nc, export, err := client.EnterOver(ctx, addr, d.options(addr, number), byRecords)
 	if err != nil {
 		return -1, export, err
 	}
@@ -537,42 +537,64 @@ func (d *Device) dropSilent() {
 	}
 }
 
-// probe regularly asks the current server for the export's size. If that server does not answer, probe
-// makes the device fail over to another one.
+// probe regularly asks the current server for the export's size, or lets Config.Survey do so. If that server does
+// not answer, probe makes the device fail over to another one.
 func (d *Device) probe(ctx context.Context) {
-	tick := time.NewTicker(probeEvery)
-	defer tick.Stop()
-	answered := d.cfg.Clock.Now()
+	var due <-chan time.Time
+	var findings <-chan finding
+	if d.cfg.Survey == nil {
+		tick := time.NewTicker(probeEvery)
+		defer tick.Stop()
+		due = tick.C
+	} else {
+		findings = d.cfg.Survey.join(d)
+		defer d.cfg.Survey.leave(d)
+	}
+	d.answered = d.cfg.Clock.Now()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
-		}
-		d.dropSilent()
-		d.listServers()
-		s := d.Status()
-		export, err := d.info(ctx, s.Gateway)
-		now := d.cfg.Clock.Now()
-		switch {
-		case err == nil:
-			answered = now
-			d.follow(export)
-		case s.Live == 0:
-			answered = now
-		case refusedAs(err, wire.RepErrShutdown):
-			answered = now
-			select {
-			case d.stopping <- s:
-			default:
-			}
-		case now.Sub(answered) > stuckTime && d.otherResponds(ctx, s.Gateway):
-			d.cfg.Log.Warn("the gateway does not answer; connecting to another one", "gateway", s.Gateway, "err", err)
-			answered = now
-			d.demote(s.Gateway)
-			d.shutAll()
+		case <-due:
+			d.check(ctx, finding{unknown: true})
+		case f := <-findings:
+			d.check(ctx, f)
 		}
 	}
+}
+
+// check acts on a finding, after asking the server itself if necessary.
+func (d *Device) check(ctx context.Context, f finding) {
+	d.dropSilent()
+	s := d.Status()
+	if f.unknown {
+		export, err := d.info(ctx, s.Gateway)
+		f = finding{server: s.Gateway, incarnation: s.Incarnation, export: &export, err: err}
+		d.apart.Store(err != nil && s.Live > 0)
+	}
+	if f.export != nil || f.err != nil {
+		d.listServers()
+	}
+	now := d.cfg.Clock.Now()
+	switch {
+	case f.server != s.Gateway || f.incarnation != s.Incarnation || s.Live == 0:
+	case f.err == nil:
+		if f.export != nil {
+			d.follow(*f.export)
+		}
+	case refusedAs(f.err, wire.RepErrShutdown):
+		select {
+		case d.stopping <- s:
+		default:
+		}
+	case now.Sub(d.answered) > stuckTime && d.otherResponds(ctx, s.Gateway):
+		d.cfg.Log.Warn("the gateway does not answer; connecting to another one", "gateway", s.Gateway, "err", f.err)
+		d.demote(s.Gateway)
+		d.shutAll()
+	default:
+		return
+	}
+	d.answered = now
 }
 
 func (d *Device) otherResponds(ctx context.Context, not string) bool {

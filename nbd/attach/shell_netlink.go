@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mdlayher/genetlink"
@@ -57,17 +57,15 @@ const (
 	// because udev is already reading the device. If the connection breaks at this stage, it is not
 	// replaced, so the step could wait forever.
 	settingTime = 20 * time.Second
-	// deadQueue limits the number of queued LINK_DEAD messages.
-	deadQueue = 64
 )
 
 // netlinkKernel talks to the driver through generic netlink. Each call has its own socket, so a
 // call that the kernel blocks does not block the others.
 type netlinkKernel struct {
 	family genetlink.Family
-	group  *genetlink.Conn
 	dead   chan int
-	over   sync.WaitGroup
+	// index is that of the device that was last given a socket. Dead reports no other.
+	index atomic.Int64
 }
 
 // openKernel returns this machine's driver.
@@ -84,18 +82,18 @@ func openFamily(name string) (Kernel, error) {
 	if err != nil {
 		return nil, err
 	}
-	k := &netlinkKernel{group: c, dead: make(chan int, deadQueue)}
+	defer c.Close()
+	k := &netlinkKernel{dead: make(chan int, MaxConnections)}
+	k.index.Store(-1)
 	k.family, err = c.GetFamily(name)
 	if err == nil {
-		err = k.join()
+		err = deadLinks.subscribe(k)
 	} else if errors.Is(err, fs.ErrNotExist) {
 		err = errNoNetlink
 	}
 	if err != nil {
-		return nil, errors.Join(err, c.Close())
+		return nil, err
 	}
-	k.over.Add(1)
-	go k.receive()
 	return k, nil
 }
 
@@ -104,49 +102,11 @@ func openFamily(name string) (Kernel, error) {
 var errNoNetlink = block.Errorf(block.Unsupported,
 	"this kernel's NBD driver has no netlink interface, which is needed to replace lost connections: use Linux 4.12 or newer, or `nbd-client` for a device that fails when its connection breaks")
 
-func (k *netlinkKernel) join() error {
-	for _, g := range k.family.Groups {
-		if g.Name == groupName {
-			return k.group.JoinGroup(g.ID)
-		}
-	}
-	return block.Errorf(block.Unsupported, "the NBD driver has no multicast group %s", groupName)
-}
-
-// receive passes on LINK_DEAD messages until Close.
-func (k *netlinkKernel) receive() {
-	defer k.over.Done()
-	for {
-		messages, _, err := k.group.Receive()
-		if errors.Is(err, unix.ENOBUFS) {
-			continue // messages were lost, but polling the sockets also detects dead connections
-		}
-		if err != nil {
-			return
-		}
-		for _, m := range messages {
-			if m.Header.Command != cmdLinkDead {
-				continue
-			}
-			if index, err := indexOf(m.Data); err == nil {
-				select {
-				case k.dead <- index:
-				default:
-				}
-			}
-		}
-	}
-}
-
 // Dead implements Kernel.
 func (k *netlinkKernel) Dead() <-chan int { return k.dead }
 
 // Close implements Kernel.
-func (k *netlinkKernel) Close() error {
-	err := k.group.Close()
-	k.over.Wait()
-	return err
-}
+func (k *netlinkKernel) Close() error { return deadLinks.unsubscribe(k) }
 
 func indexOf(data []byte) (int, error) {
 	ad, err := netlink.NewAttributeDecoder(data)
@@ -238,6 +198,7 @@ func (k *netlinkKernel) Connect(s Setup) (int, error) {
 	if err != nil {
 		return -1, fmt.Errorf("answer of the NBD driver: %w", err)
 	}
+	k.index.Store(int64(index))
 	// Allow larger requests than the driver's default.
 	err = within(settingTime, func() error { return setQueue(index, "max_sectors_kb", maxSectors) })
 	if err == nil && s.RequestTime == 0 {
@@ -331,6 +292,7 @@ func (k *netlinkKernel) Watch(index int, age time.Duration) error {
 
 // Reconnect implements Kernel.
 func (k *netlinkKernel) Reconnect(index int, backend string, fd int) (bool, error) {
+	k.index.Store(int64(index))
 	_, err := k.call(cmdReconfigure, false, func(ae *netlink.AttributeEncoder) {
 		ae.Uint32(attrIndex, uint32(index))
 		ae.String(attrBackend, backend)

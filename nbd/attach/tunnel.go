@@ -3,7 +3,6 @@ package attach
 import (
 	"crypto/tls"
 	"errors"
-	"io"
 	"net"
 	"os"
 	"sync"
@@ -11,9 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tunnelBytes is the buffer size for each direction of a tunnel. It is the size of a TLS record:
-// crypto/tls reads and writes one at a time anyway, and a process may have hundreds of tunnels.
-const tunnelBytes = 16 << 10
+// tunnelBuffer holds the data of one TLS record.
+type tunnelBuffer [16 << 10]byte
+
+// tunnelBuffers are taken only while data moves, because a process may have hundreds of tunnels.
+var tunnelBuffers = sync.Pool{New: func() any { return new(tunnelBuffer) }}
 
 // tlsTunnels carry data between the kernel, which does not support TLS, and the servers. When one of a
 // tunnel's two connections ends, the tunnel ends the other. The kernel then repeats the unanswered
@@ -27,19 +28,21 @@ type tlsTunnels struct {
 
 type tlsTunnel struct {
 	server *tls.Conn
-	kernel net.Conn
+	socket *recordConn // below server
+	kernel *net.UnixConn
 }
 
 // end closes both connections. It sends no TLS closing alert, which could block if nobody reads.
 func (t *tlsTunnel) end() {
-	t.server.NetConn().Close()
+	t.socket.Close()
 	t.kernel.Close()
 }
 
 // open starts a tunnel to server and returns the kernel's end of it. The tunnel owns server from
-// then on.
+// then on. server must run over byRecords.
 func (ts *tlsTunnels) open(server *tls.Conn) (fd int, err error) {
-	if err := enableKeepAlive(server.NetConn()); err != nil {
+	socket := server.NetConn().(*recordConn)
+	if err := enableKeepAlive(socket.Conn); err != nil {
 		return -1, errors.Join(err, server.NetConn().Close())
 	}
 	var pair [2]int
@@ -53,7 +56,7 @@ func (ts *tlsTunnels) open(server *tls.Conn) (fd int, err error) {
 		unix.Close(pair[0])
 		return -1, errors.Join(err, server.NetConn().Close())
 	}
-	t := &tlsTunnel{server, kernel}
+	t := &tlsTunnel{server, socket, kernel.(*net.UnixConn)}
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	if ts.closed {
@@ -65,15 +68,51 @@ func (ts *tlsTunnels) open(server *tls.Conn) (fd int, err error) {
 		ts.live = map[*tlsTunnel]struct{}{}
 	}
 	ts.live[t] = struct{}{}
-	ts.over.Go(func() { ts.carry(t, server, kernel) })
-	ts.over.Go(func() { ts.carry(t, kernel, server) })
+	ts.over.Go(func() { ts.carry(t, t.toServer) })
+	ts.over.Go(func() { ts.carry(t, t.toKernel) })
 	return pair[0], nil
 }
 
-// carry copies one direction until the tunnel ends.
-func (ts *tlsTunnels) carry(t *tlsTunnel, to io.Writer, from io.Reader) {
-	// The structs hide WriteTo and ReadFrom, which would use their own buffers.
-	io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, tunnelBytes))
+// toKernel copies from the server until either connection fails. Each read takes a whole record, so crypto/tls holds
+// nothing back while toKernel waits for the next one.
+func (t *tlsTunnel) toKernel() {
+	for t.socket.await() == nil {
+		buf := tunnelBuffers.Get().(*tunnelBuffer)
+		n, err := t.server.Read(buf[:])
+		if err == nil {
+			_, err = t.kernel.Write(buf[:n])
+		}
+		if tunnelBuffers.Put(buf); err != nil {
+			return
+		}
+	}
+}
+
+// toServer copies from the kernel until either connection fails.
+func (t *tlsTunnel) toServer() {
+	raw, err := t.kernel.SyscallConn()
+	var buf *tunnelBuffer
+	var n int
+	read := func(fd uintptr) (done bool) {
+		buf = tunnelBuffers.Get().(*tunnelBuffer)
+		for err = unix.EINTR; err == unix.EINTR; {
+			n, err = unix.Read(int(fd), buf[:])
+		}
+		if n <= 0 {
+			tunnelBuffers.Put(buf)
+			buf = nil
+		}
+		return err != unix.EAGAIN
+	}
+	for err == nil && raw.Read(read) == nil && n > 0 {
+		_, err = t.server.Write(buf[:n])
+		tunnelBuffers.Put(buf)
+	}
+}
+
+// carry copies one direction, and then ends the tunnel.
+func (ts *tlsTunnels) carry(t *tlsTunnel, direction func()) {
+	direction()
 	t.end()
 	ts.mu.Lock()
 	delete(ts.live, t)
@@ -85,7 +124,7 @@ func (ts *tlsTunnels) dropSilent() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	for t := range ts.live {
-		if Silent(t.server.NetConn(), silence) {
+		if Silent(t.socket.Conn, silence) {
 			t.end()
 		}
 	}

@@ -60,6 +60,8 @@ type Conn struct {
 	headers wire.Headers
 	// padded means that the server pads its answer to EXPORT_NAME with zeros.
 	padded bool
+	// below, if set, wraps the socket before TLS starts.
+	below func(net.Conn) net.Conn
 
 	mu      sync.Mutex
 	out     []byte
@@ -135,7 +137,7 @@ func NamedTLS(config *tls.Config, addr string) *tls.Config {
 
 // Connect opens an export over the existing connection nc, and takes ownership of nc.
 func Connect(ctx context.Context, nc net.Conn, o Options) (*Conn, error) {
-	c, err := handshake(ctx, nc, bufio.NewReaderSize(nc, 256<<10), o)
+	c, err := handshake(ctx, nc, bufio.NewReaderSize(nc, 256<<10), o, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -145,9 +147,10 @@ func Connect(ctx context.Context, nc net.Conn, o Options) (*Conn, error) {
 
 // handshake runs the NBD handshake on nc and opens an export. r must read from nc. On failure, handshake closes
 // nc.
-func handshake(ctx context.Context, nc net.Conn, r *bufio.Reader, o Options) (*Conn, error) {
+func handshake(ctx context.Context, nc net.Conn, r *bufio.Reader, o Options,
+	below func(net.Conn) net.Conn) (*Conn, error) {
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
-	c := &Conn{nc: nc, r: r, calls: map[uint64]*Call{}, over: make(chan struct{})}
+	c := &Conn{nc: nc, r: r, below: below, calls: map[uint64]*Call{}, over: make(chan struct{})}
 	err := c.enter(ctx, o)
 	if !stop() && err == nil {
 		err = ctx.Err()
@@ -167,6 +170,9 @@ func (c *Conn) startTLS(ctx context.Context, config *tls.Config) error {
 	if n := c.r.Buffered(); n > 0 {
 		return fmt.Errorf("%w: %d unencrypted bytes where TLS starts", wire.ErrMalformed, n)
 	}
+	if c.below != nil {
+		c.nc = c.below(c.nc)
+	}
 	nc := tls.Client(c.nc, config)
 	if err := nc.HandshakeContext(ctx); err != nil {
 		return fmt.Errorf("TLS: %w", err)
@@ -181,12 +187,17 @@ func (c *Conn) startTLS(ctx context.Context, config *tls.Config) error {
 // a *tls.Conn, which no kernel can use directly. ctx limits the handshake. If the server refuses, the error is
 // an *OptionError.
 func Enter(ctx context.Context, addr string, o Options) (net.Conn, Export, error) {
+	return EnterOver(ctx, addr, o, nil)
+}
+
+// EnterOver is like Enter, but TLS, if any, runs over the connection that below returns for the socket.
+func EnterOver(ctx context.Context, addr string, o Options, below func(net.Conn) net.Conn) (net.Conn, Export, error) {
 	nc, err := dial(ctx, addr)
 	if err != nil {
 		return nil, Export{}, err
 	}
 	o.Simple = true
-	c, err := handshake(ctx, nc, bufio.NewReader(nc), o)
+	c, err := handshake(ctx, nc, bufio.NewReader(nc), o, below)
 	if err != nil {
 		return nil, Export{}, err
 	}
@@ -246,22 +257,39 @@ func InfoReached(ctx context.Context, addr, name string, config *tls.Config, rea
 }
 
 // Query is InfoReached with the Export, TLS and Token of o.
-func Query(ctx context.Context, addr string, o Options, reached func()) (Export, error) {
+func Query(ctx context.Context, addr string, o Options, reached func()) (e Export, err error) {
+	err = QueryMany(ctx, addr, o, func(info func(string) (Export, error)) (err error) {
+		reached()
+		e, err = info(o.Export)
+		return err
+	})
+	return e, err
+}
+
+// QueryMany connects with the TLS and Token of o, and then calls ask, which may query several exports with info.
+// Servers limit the number of queries on one connection.
+func QueryMany(ctx context.Context, addr string, o Options, ask func(info func(string) (Export, error)) error) error {
 	nc, err := dial(ctx, addr)
 	if err != nil {
-		return Export{}, err
+		return err
 	}
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	c := &Conn{nc: nc, r: bufio.NewReader(nc)}
 	if err := c.begin(ctx, o); err != nil {
-		return Export{}, err
+		return err
 	}
-	reached()
-	if err := c.infoOrGo(wire.OptInfo, o.Export); err != nil {
-		return Export{}, err
+	err = ask(func(name string) (Export, error) {
+		c.info = Export{}
+		if err := c.infoOrGo(wire.OptInfo, name); err != nil {
+			return Export{}, err
+		}
+		return c.info, nil
+	})
+	if err != nil {
+		return err
 	}
-	return c.info, c.option(wire.OptAbort, nil, nil)
+	return c.option(wire.OptAbort, nil, nil)
 }
 
 func (c *Conn) greet() error {

@@ -1,5 +1,5 @@
-// Command csicall calls a CSI driver in a guest of package guest: csicall SOCKET METHOD REQUEST. The
-// request and the answer, which it prints, are protobuf JSON. After an error, it prints the code and the
+// Command csicall calls a CSI driver in a guest of package guest: csicall SOCKET METHOD REQUEST... The
+// requests and the answers, which it prints, are protobuf JSON. After an error, it prints the code and the
 // text, and exits with 1.
 package main
 
@@ -19,10 +19,12 @@ import (
 )
 
 func main() {
-	if err := call(os.Args[1], os.Args[2], os.Args[3]); err != nil {
-		s := status.Convert(err)
-		fmt.Printf("%v: %s\n", s.Code(), s.Message())
-		os.Exit(1)
+	for _, request := range os.Args[3:] {
+		if err := call(os.Args[1], os.Args[2], request); err != nil {
+			s := status.Convert(err)
+			fmt.Printf("%v: %s\n", s.Code(), s.Message())
+			os.Exit(1)
+		}
 	}
 }
 
