@@ -28,7 +28,7 @@ type rig struct {
 	ended chan error
 }
 
-func newRig(t *testing.T, room int) *rig {
+func newRig(t *testing.T, room int, changes ...func(*deviceDaemon)) *rig {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "keeper") // a socket's path has at most 107 bytes
 	if err != nil {
@@ -47,6 +47,9 @@ func newRig(t *testing.T, room int) *rig {
 	r := &rig{dir: dir, idle: make(chan time.Time), stop: stop, over: make(chan struct{}),
 		begun: make(chan string, room), ended: make(chan error, 2*room)}
 	k := &deviceDaemon{log: slog.New(slog.DiscardHandler), dir: dir, capacity: room, keep: r.keep}
+	for _, change := range changes {
+		change(k)
+	}
 	go func() {
 		defer close(r.over)
 		if err := k.serve(ctx, l, r.idle); err != nil {
@@ -137,6 +140,37 @@ func TestIdleKeeperEnds(t *testing.T) {
 	for _, dir := range []string{r.dir, r.dir + "/none", "/" + strings.Repeat("x", 120)} {
 		if err := (attachFiles{dir, "a"}).release(true); err != nil {
 			t.Errorf("without a keeper: %v", err)
+		}
+	}
+}
+
+// TestStandaloneKeeper checks that it stays without devices, and never starts two relays for a folder at once.
+func TestStandaloneKeeper(t *testing.T) {
+	starting, finish := make(chan string), make(chan error)
+	r := newRig(t, 1, func(k *deviceDaemon) {
+		k.standalone = true
+		k.relay = func(_ context.Context, command []byte, _ func(int)) error {
+			starting <- string(command)
+			return <-finish
+		}
+	})
+	r.idle <- time.Time{}
+	m, err := NewMachine(MachineOptions{RunDir: r.dir, ExternalDaemon: true}, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, outcome := range []error{block.Errorf(block.Denied, "no"), nil} {
+		result := make(chan error)
+		go func() { result <- m.StartRelay(t.Context(), "home", "/a", []byte("first")) }()
+		if command := <-starting; command != "first" {
+			t.Errorf("the keeper runs %q", command)
+		}
+		if err := m.StartRelay(t.Context(), "home", "/a", nil); !isKind(err, block.Unavailable) {
+			t.Errorf("a repeated request: %v", err)
+		}
+		finish <- outcome
+		if err := <-result; outcome == nil && err != nil || outcome != nil && !isKind(err, block.Denied) {
+			t.Errorf("got %v, want %v", err, outcome)
 		}
 	}
 }

@@ -16,8 +16,14 @@ const standaloneKeeper = "csi keeper /run/firn/attach --standalone"
 func (n *csiNode) container(name, args, ready string) {
 	n.t.Helper()
 	n.Run(fmt.Sprintf(`mount --make-shared /run; : > /tmp/%[1]s.log
-		unshare -p -f -m --propagation unchanged sh -c 'read pid rest < /proc/self/stat; echo $pid > /tmp/%[1]s.pid
+		/bin/unshare -p -f -m --propagation unchanged sh -c 'read pid rest < /proc/self/stat; echo $pid > /tmp/%[1]s.pid
 			mount -t proc proc /proc; exec firn %[2]s' >> /tmp/%[1]s.log 2>&1 &`, name, args))
+	n.t.Log("started firn", args)
+	n.t.Cleanup(func() {
+		if n.t.Failed() {
+			n.t.Log(n.Try("tail -n 15 /tmp/" + name + ".log /run/firn/fs/*.log"))
+		}
+	})
 	n.until(ready, fmt.Sprintf("grep -q '%s' /tmp/%s.log", ready, name))
 }
 
@@ -33,7 +39,8 @@ func TestCSIStandaloneKeeper(t *testing.T) {
 	process.LeftToLong(t, "host/csi/keeper.go", "host/attach/daemonprocess.go", "host/nfs/relaycommand.go")
 	files := process.Up(t, t.TempDir())
 	files.Command("fs", "create", "home", "320M", "--snapshots", "none")
-	n := csiGuest(t, files, Config{MemoryMiB: 1024, Modules: []string{"nfsd", "nfsv4"}})
+	n := csiGuest(t, files, Config{MemoryMiB: 1024, Modules: []string{"nfsd", "nfsv4"},
+		Programs: []string{"unshare"}})
 	secured := securedServer(t, n.Guest, "--volume", "old=8M", "--volume", "new=8M")
 	api := " --insecure --api " + inGuest(files.API)
 	n.Run("firn fs serve home --gateway " + inGuest(files.NBD) + api + " > /tmp/fs.log 2>&1 &")
@@ -90,7 +97,7 @@ var nodeVolumes = flag.Int("volumes", 500, "how many volumes TestCSIMemory stage
 func TestCSIMemory(t *testing.T) {
 	process.LeftToLong(t)
 	cluster := newNeighbours(t)
-	n := csiGuest(t, process.Up(t, t.TempDir()), Config{MemoryMiB: 3072, Args: []string{
+	n := csiGuest(t, process.Up(t, t.TempDir()), Config{MemoryMiB: 3072, Programs: []string{"unshare"}, Args: []string{
 		"-netdev", "tap,id=cluster,script=no,downscript=no,ifname=" + cluster.name,
 		"-device", "virtio-net-pci,netdev=cluster,romfile=,mac=" + clusterCard}})
 	cluster.plug(n.Guest)
