@@ -231,19 +231,31 @@ func (a *deviceAttachment) foreground(ctx context.Context, ready func(View) erro
 
 // keep takes the volume's lock on this machine, attaches the device or takes over an existing one, and keeps it
 // connected. When ctx ends, the device stays attached, unless ctx was canceled with the cause errDetach.
+//
+// keep has no View in its frame: that would double the stack of each of the keeper's devices.
 func (a *deviceAttachment) keep(ctx context.Context, ready func(View) error) error {
-	lock, other, err := a.claim(ctx)
-	if err != nil {
+	lock, err := a.claimOrReport(ctx, ready)
+	if lock == nil {
 		return err
 	}
-	if lock == nil {
-		if err := a.mustMatch(other); err != nil {
-			return err
-		}
-		return ready(other)
-	}
 	defer lock.Close()
-	err = a.run(ctx, ready)
+	return a.finish(ctx, a.run(ctx, ready))
+}
+
+// claimOrReport returns the volume's lock. If another process has the device, it reports that one as ready instead.
+func (a *deviceAttachment) claimOrReport(ctx context.Context, ready func(View) error) (*heldLock, error) {
+	lock, other, err := a.claim(ctx)
+	if lock != nil || err != nil {
+		return lock, err
+	}
+	if err := a.mustMatch(other); err != nil {
+		return nil, err
+	}
+	return nil, ready(other)
+}
+
+// finish disconnects the device if ctx asks for that. err is the result of run.
+func (a *deviceAttachment) finish(ctx context.Context, err error) error {
 	v := a.end()
 	if v.Device == "" || !errors.Is(context.Cause(ctx), errDetach) {
 		return err

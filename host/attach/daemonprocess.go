@@ -21,7 +21,7 @@ const (
 	lockFD   = 4
 	// garbagePercent is the keeper's GOGC. Devices poll their gateways constantly, so the heap always grows to
 	// the collector's target.
-	garbagePercent = 25
+	garbagePercent = 15
 	// idleTime is how often the keeper checks whether it is still needed.
 	idleTime = time.Minute
 	// lockCheck is how often a standalone keeper checks whether its predecessor has ended.
@@ -31,7 +31,8 @@ const (
 // DaemonOptions are the settings of the keeper. Those of its devices come with each request.
 type DaemonOptions struct {
 	RunDir string
-	// Standalone means that no Machine has started this keeper: see MachineOptions.ExternalDaemon.
+	// Standalone means that no Machine has started this keeper: see MachineOptions.ExternalDaemon. Its program
+	// must not be on one of its devices, which is true of a container's image.
 	Standalone bool
 	// Relay carries out Machine.StartRelay. It passes the id of the new process to started.
 	Relay func(ctx context.Context, command []byte, started func(pid int)) error
@@ -49,6 +50,11 @@ func RunDeviceDaemon(ctx context.Context, o DaemonOptions, log *slog.Logger) err
 	}
 	// With huge pages, one byte in use would lock 2 MiB. A kernel that refuses this has none.
 	_ = unix.Prctl(unix.PR_SET_THP_DISABLE, 1, 0, 0, 0)
+	if o.Standalone {
+		if err := os.Setenv(localProgramEnv, "1"); err != nil {
+			return err
+		}
+	}
 	armor(log)
 	debug.SetGCPercent(garbagePercent)
 	var lock *heldLock

@@ -5,14 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"sort"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -127,14 +124,15 @@ func (f attachFiles) openLock() (*os.File, error) {
 	return os.OpenFile(f.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
 }
 
-// kept reports whether a process keeps the device.
+// kept reports whether a process keeps the device. The CSI driver polls this for hundreds of devices, so it avoids
+// the further system calls of package os.
 func (f attachFiles) kept() (bool, error) {
-	file, err := f.openLock()
+	fd, err := unix.Open(f.path("lock"), unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
-		return false, err
+		return false, &fs.PathError{Op: "open", Path: f.path("lock"), Err: err}
 	}
-	defer file.Close()
-	err = unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB)
+	defer unix.Close(fd)
+	err = unix.Flock(fd, unix.LOCK_SH|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return true, nil
 	}
@@ -365,58 +363,4 @@ func NotifySystemd(state string) error {
 	}
 	_, err = conn.Write([]byte(state))
 	return errors.Join(err, conn.Close())
-}
-
-const armorEnv = "FIRN_ATTACH_ARMORED"
-
-// armor prepares this process for running while the kernel waits for the device. Its memory is not
-// swapped out or dropped, its own allocations do not wait for writes to the device, and the kernel
-// kills it last when memory runs out. Steps that are not permitted are logged and skipped.
-//
-// The flag for allocations, PR_SET_IO_FLUSHER, applies to one thread, and new threads inherit it. To get it on all
-// threads, the process sets it and then executes itself again.
-func armor(log *slog.Logger) {
-	if os.Getenv(armorEnv) == "" {
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		if err := unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0); err != nil {
-			log.Warn("memory allocations may wait for writes to the device", "err", err)
-		} else {
-			err := syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), armorEnv+"=1"))
-			log.Warn("cannot execute this program again", "err", err)
-		}
-	}
-	if err := lockMemory(); err != nil {
-		log.Warn("cannot lock memory", "err", err)
-	}
-	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0); err != nil {
-		log.Warn("this process may be killed when memory runs out", "err", err)
-	}
-}
-
-// lockMemory locks each page of this process in memory when it is first used. File-backed pages are read in
-// at once, because reading them later might need the device; the processes of all devices share them. Other
-// pages are not faulted in: the Go runtime maps about 70 MiB of private memory that it hardly touches.
-func lockMemory() error {
-	maps, err := os.ReadFile("/proc/self/maps")
-	if err != nil {
-		return err
-	}
-	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); err != nil {
-		return err
-	}
-	for line := range strings.Lines(string(maps)) {
-		var from, to uintptr
-		var access string
-		if _, err := fmt.Sscanf(line, "%x-%x %s", &from, &to, &access); err != nil {
-			return err
-		}
-		if access[0] != 'r' || !strings.Contains(line, " /") {
-			continue
-		}
-		if _, _, errno := unix.Syscall(unix.SYS_MLOCK, from, to-from, 0); errno != 0 {
-			return errno
-		}
-	}
-	return nil
 }

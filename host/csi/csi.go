@@ -77,6 +77,9 @@ func Run(ctx context.Context, cluster remote.Cluster, cfg Config, log *slog.Logg
 			return err
 		}
 	}
+	if cfg.Machine.ExternalDaemon && !cfg.Controller {
+		saveMemory(log)
+	}
 	return daemon.ServeUntil(ctx, log, d.open)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"runtime/debug"
 
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/nfs"
@@ -15,6 +16,17 @@ import (
 func RunKeeper(ctx context.Context, runDir string, standalone bool, log *slog.Logger) error {
 	o := attach.DaemonOptions{RunDir: runDir, Standalone: standalone, Relay: startRelay}
 	return attach.RunDeviceDaemon(ctx, o, log)
+}
+
+// nodeGarbagePercent is the GOGC of a driver that only has the node role.
+const nodeGarbagePercent = 50
+
+// saveMemory trades a little speed for memory, in a driver that runs on every node and carries no I/O.
+func saveMemory(log *slog.Logger) {
+	debug.SetGCPercent(nodeGarbagePercent)
+	if err := attach.ReleaseStartupPages(); err != nil {
+		log.Debug("cannot release unused pages of the program", "err", err)
+	}
 }
 
 // startRelay is the keeper's side of MountShared.

@@ -566,13 +566,13 @@ func (d *Device) probe(ctx context.Context) {
 // check acts on a finding, after asking the server itself if necessary.
 func (d *Device) check(ctx context.Context, f finding) {
 	d.dropSilent()
-	s := d.Status()
-	if f.unknown {
+	s, own := d.Status(), f.unknown
+	if own {
 		export, err := d.info(ctx, s.Gateway)
 		f = finding{server: s.Gateway, incarnation: s.Incarnation, export: &export, err: err}
 		d.apart.Store(err != nil && s.Live > 0)
 	}
-	if f.export != nil || f.err != nil {
+	if own || f.relist {
 		d.listServers()
 	}
 	now := d.cfg.Clock.Now()

@@ -43,6 +43,8 @@ type surveyGroup struct{ server, credentials string }
 type finding struct {
 	// unknown means that the device has to ask for itself.
 	unknown bool
+	// relist means that the device's list of servers may be out of date.
+	relist bool
 	// server and incarnation are those of the device when the round began.
 	server      string
 	incarnation uint64
@@ -104,7 +106,8 @@ func (s *Survey) startRound(ctx context.Context, tasks *sync.WaitGroup) {
 	groups := map[surveyGroup][]surveyQuery{}
 	for d, m := range s.members {
 		d.mu.Lock()
-		q := surveyQuery{m, finding{unknown: d.apart.Load(), server: d.status.Gateway, incarnation: d.status.Incarnation}}
+		q := surveyQuery{m, finding{unknown: d.apart.Load(), server: d.status.Gateway,
+			incarnation: d.status.Incarnation}}
 		d.mu.Unlock()
 		if g := (surveyGroup{q.server, d.cfg.Credentials}); q.unknown {
 			q.report()
@@ -137,7 +140,11 @@ func askGroup(ctx context.Context, all, due []surveyQuery) {
 	}
 	batches.Wait()
 	works := slices.ContainsFunc(due, func(q surveyQuery) bool { return q.export != nil })
+	servers := all[0].d.cfg.Servers() // a Directory may read files for this
 	for _, q := range all {
+		q.d.mu.Lock()
+		q.relist = !slices.Equal(servers, q.d.status.Gateways)
+		q.d.mu.Unlock()
 		if !works {
 			q.err = cmp.Or(failures[:]...)
 			q.unknown = q.err == nil

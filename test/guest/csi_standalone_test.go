@@ -68,6 +68,9 @@ func TestCSIStandaloneKeeper(t *testing.T) {
 	n.each(both, use)
 
 	n.theKeeper(2)
+	for _, pid := range strings.Fields(n.Run("cat /tmp/keeper.pid; " + relays + " | awk '{print $1}'")) {
+		n.Run("grep -A 30 ' r-xp .*firn' /proc/" + pid + "/smaps | grep -m 1 VmFlags | grep -w lo") // locked
+	}
 	before := n.Run(connections)
 	n.kill("$(cat /tmp/csi.pid)")
 	n.each(both, use)
@@ -116,10 +119,15 @@ func TestCSIMemory(t *testing.T) {
 	measure := func(when string) {
 		t.Helper()
 		keeper, driver := n.usageOf("$(cat /tmp/keeper.pid)"), n.usageOf("$(cat /tmp/csi.pid)")
-		sum := keeper.own + driver.own + keeper.program // the keeper has all of the program in memory
+		var sum int // Pss counts the pages that both use once
+		out := n.Run(`for p in keeper csi; do cat /proc/$(cat /tmp/$p.pid)/smaps_rollup; done |
+			awk '/^Pss:/ {sum += $2} END {print sum}'`)
+		if _, err := fmt.Sscan(out, &sum); err != nil {
+			t.Fatalf("%q: %v", out, err)
+		}
 		process.Measured(t, "%d volumes with TLS, %s: %.1f MiB (keeper %.1f with %d threads, driver %.1f, program %.1f)",
 			len(volumes), when, float64(sum)/1024, float64(keeper.own)/1024, keeper.threads, float64(driver.own)/1024,
-			float64(keeper.program)/1024)
+			float64(sum-keeper.own-driver.own)/1024)
 		if sum > 100<<10 {
 			t.Errorf("%s: %d KiB", when, sum)
 		}
