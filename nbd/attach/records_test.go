@@ -20,7 +20,8 @@ func (c trickle) Read(p []byte) (int, error) { return c.data.Read(p[:min(len(p),
 func FuzzRecordConn(f *testing.F) {
 	for step := range uint8(12) {
 		for _, room := range []uint8{0, 3, 200} {
-			f.Add([]byte("\x17\x03\x03\x00\x03abc\x17\x03\x03\x00\x00\x17\x03\x03\x00\x09123456789\x17\x03"), step, room)
+			f.Add([]byte("\x17\x03\x03\x00\x03abc\x17\x03\x03\x00\x00\x17\x03\x03\x00\x09123456789\x17\x03"),
+				step, room)
 		}
 	}
 	f.Fuzz(func(t *testing.T, data []byte, step, room uint8) {
