@@ -25,7 +25,8 @@ test-long: ## Everything in its long variants, about 100 minutes on two cores
 
 .PHONY: test-kubernetes
 test-kubernetes: ## The chart and the driver on a real Kubernetes, as root; ONLY=regexp; see docs/internals/kubernetes-lab.md
-	go run ./test/run -only tools
+	go run ./test/run -only tools -kubelab
+	$(if $(ONLY)$(KEEP),,CGO_ENABLED=0 go test -tags suites -count=1 -timeout 0 ./test/kubernetes)
 	go -C test/kubelab test -tags suites -v -timeout 0 -run '$(value ONLY)' $(if $(KEEP),-keep)
 
 sim: ## The whole-cluster simulation; `make sim SEED=n` replays one seed

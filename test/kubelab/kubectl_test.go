@@ -102,7 +102,7 @@ func saveLogs(t *testing.T) {
 		return
 	}
 	t.Logf("more is in %s\n%s", dir, process.Try(t, "sh", "-c", `kubectl get pods,pvc -A -o wide
-		kubectl events -A | tee "$0/events" | grep Warning | tail -15`, dir).Stdout)
+		kubectl events -A | tee "$0/events" | grep Warning | grep -v CgroupV1 | tail -15`, dir).Stdout)
 	for _, n := range allNodes {
 		r, err := n.shell("tail -n 300 /var/log/pods/*/*/*.log /run/firn/attach/*.log /var/log/kube*.log")
 		if err == nil {

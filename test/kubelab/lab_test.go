@@ -60,6 +60,9 @@ func runLab() (err error) {
 	if os.Geteuid() != 0 {
 		return errors.New("the cluster needs namespaces and mounts: run this as root")
 	}
+	if lab != "" && !filepath.IsAbs(lab) {
+		return fmt.Errorf("FIRN_LAB is %s: give an absolute path", lab)
+	}
 	os.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin")
 	os.Setenv("CGO_ENABLED", "0")
 	if _, err := output("docker", "info"); err != nil {
@@ -143,6 +146,7 @@ func startCluster(ctx context.Context) (stop func(), err error) {
 	err = os.WriteFile(lab+"/enter", fmt.Appendf(nil, `#!/bin/sh
 lab=%q ns=/proc/%d/ns
 export PATH="$lab/bin:$PATH" KUBECONFIG="$lab/admin.conf" KUBECACHEDIR="$lab/cache" FIRN_PROFILE=none
+export NO_PROXY='*' no_proxy='*'
 exec nsenter --net=$ns/net --mount=$ns/mnt --pid=$ns/pid_for_children env -C "$PWD" setpriv --pdeathsig KILL "$@"
 `, lab, cluster.PID()), 0o755)
 	if err == nil && !bufio.NewScanner(ready).Scan() {

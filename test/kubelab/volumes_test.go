@@ -141,7 +141,7 @@ func (v *volumeLife) grow(t *testing.T, ns *space) {
 func (v *volumeLife) modify(t *testing.T, ns *space) {
 	ns.kubectl("patch", "pvc", "raw", "-p", `{"spec": {"volumeAttributesClassName": "limited"}}`)
 	ns.await("pvc/raw", "{.status.currentVolumeAttributesClassName}", "limited")
-	info := v.firn.Command("volume", "show", ns.bound("raw"), "--json")
+	info := v.firn.Command("volume", "show", ns.bound("raw"), "--json", "--insecure")
 	if !strings.Contains(info, strconv.Itoa(100<<20)) {
 		t.Errorf("the volume has no quota of 100 MiB:\n%s", info)
 	}
@@ -219,7 +219,7 @@ func (v *volumeLife) delete(t *testing.T, ns *space) {
 	origin := ns.bound("ext4")
 	ns.remove("pod/app", "volumesnapshot/monday", "pvc/ext4")
 	ns.await("pv/"+origin, "{.metadata.name}", "")
-	if list := v.firn.Command("volume", "ls"); strings.Contains(list, "\n"+origin) {
+	if list := v.firn.Command("volume", "ls", "--insecure"); strings.Contains(list, "\n"+origin) {
 		t.Errorf("%s is still there:\n%s", origin, list)
 	}
 	v.claims = []string{"restored", "clone"}
@@ -233,15 +233,16 @@ func TestNodeIsCutOff(t *testing.T) {
 	ns := namespace(t)
 	old, next := guests[0], guests[1]
 	ns.claim(claim{name: "data"})
+	volume := ns.bound("data")
 	ns.pod(pod{name: "old", on: old, claims: []string{"data"}})
 	ns.ready("old")
 	ns.exec("old", "printf %4096s first | dd of=/data/file conv=fsync")
 	attachment := kubectl(t, "get", "volumeattachments", "-o",
-		fmt.Sprintf("jsonpath={.items[?(@.spec.source.persistentVolumeName==%q)].metadata.name}", ns.bound("data")))
+		fmt.Sprintf("jsonpath={.items[?(@.spec.source.persistentVolumeName==%q)].metadata.name}", volume))
 
 	old.cutOff(t)
 	// The write comes from outside the pod, so that its result outlives the pod.
-	old.run(t, `file=$(ls /var/lib/kubelet/pods/*/volumes/*/`+ns.bound("data")+`/mount/file); rm -f /run/late
+	old.run(t, `file=$(ls /var/lib/kubelet/pods/*/volumes/*/`+volume+`/mount/file); rm -f /run/late
 		(set +e; printf %4096s late | dd of=$file bs=4096 iflag=fullblock oflag=direct conv=notrunc,fsync
 		echo exit $?) &>/run/late &`)
 	old.awaitReady(t, false)

@@ -147,6 +147,7 @@ var (
 	only     = flag.String("only", "", "run only these parts, separated by commas")
 	pattern  = flag.String("run", "", "in the parts e2e, life, guest and sim, run only the tests that match this pattern")
 	fuzzRuns = flag.Int("fuzzruns", 0, "how many inputs each fuzz target tries (default 10000, with -long 30000)")
+	kubelab  = flag.Bool("kubelab", false, "in the part tools, also install what make test-kubernetes needs")
 	seeds    = flag.Int("seeds", 0, "how many seeds the simulation runs (default 50, with -long 200)")
 )
 
@@ -280,6 +281,9 @@ var neededLong = []tool{{"qemu-aarch64-static", "qemu-user-static"}, {"pg_ctlclu
 	{"git", "git"}, {"make", "make"}, {"tcc", "tcc"}, {"/usr/lib/x86_64-linux-gnu/crt1.o", "libc6-dev"},
 	{"sqlite3", "sqlite3"}, {"/etc/libibverbs.d/rxe.driver", "ibverbs-providers"}}
 
+// neededKubelab lists what only test/kubelab uses.
+var neededKubelab = []tool{{"curl", "curl"}, {"openssl", "openssl"}, {"psql", "postgresql-client"}}
+
 // pythonModule installs no program to look for, so the function missing tries to import it.
 const pythonModule, pythonDebian = "nbd", "python3-libnbd"
 
@@ -288,6 +292,9 @@ func missing() []string {
 	all := needed
 	if *long {
 		all = slices.Concat(needed, neededLong)
+	}
+	if *kubelab {
+		all = slices.Concat(all, neededKubelab)
 	}
 	for _, t := range all {
 		if !found(t.program) {
