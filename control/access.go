@@ -14,6 +14,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control/grants"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/feature"
@@ -67,6 +68,10 @@ func (a accessAPI) Grant(ctx context.Context, r *api.GrantRequest) (*api.AccessC
 	if id, ok := g.Pattern.ID(); ok {
 		if _, err := meta.GetVolume(ctx, a.store, id); errors.Is(err, block.NotFound) {
 			return nil, block.Errorf(block.NotFound, "no volume has the UUID %s: `firn volume show NAME` tells it", id)
+		}
+	} else if store, ok := permit.StoreOf(g); ok {
+		if _, err := meta.GetBackupStore(ctx, a.store, store); errors.Is(err, block.NotFound) {
+			out.Warnings = append(out.Warnings, fmt.Sprintf("there is no store %q yet: see `firn store ls`", store))
 		}
 	} else if g.Pattern != authz.All {
 		if found, err := meta.AnyVolumeMatches(ctx, a.store, g.Pattern); err == nil && !found {

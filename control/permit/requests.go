@@ -110,12 +110,18 @@ func askRemoveSnapshots(c *check, r *api.RemoveSnapshotsRequest) {
 	}
 }
 
+// StoreOf returns the store that a grant opens for policies, if it is of that kind.
+func StoreOf(g authz.Grant) (name string, ok bool) {
+	name, ok = strings.CutSuffix(string(g.Pattern), ".store")
+	return name, ok && g.Role == authz.Backup
+}
+
 // askPolicy lets owners use a store for which they have the role backup, as STORE.store. No wildcard gives that,
 // since a policy can delete backups. A group would affect the volumes of others.
 func askPolicy(c *check, r *api.SetBackupPolicyRequest) {
 	opensStore := func(g authz.Grant) bool {
-		return g.Role == authz.Backup && slices.Contains(c.who.Names, g.Who) &&
-			strings.EqualFold(string(g.Pattern), r.GetStoreName()+".store")
+		store, ok := StoreOf(g)
+		return ok && strings.EqualFold(store, r.GetStoreName()) && slices.Contains(c.who.Names, g.Who)
 	}
 	if r.GetStoreName() == "" || r.GetGroup() != "" || r.ForNewVolumes && !r.DryRun ||
 		!slices.ContainsFunc(c.guard.Policy().Rules().Grants, opensStore) {

@@ -38,7 +38,12 @@ func TestBackupPolicy(t *testing.T) {
 	_, err = admin.show(ctx, "pvc-1")
 	wantKind(t, err, block.NotFound, "")
 
-	up.Command("access", "grant", "csi", "backup", "far.store")
+	for pattern, warns := range map[string]bool{"far.store": false, "typo.store": true} {
+		r := process.Try(t, process.Firn, "access", "grant", "csi", "backup", pattern, "--api", up.API)
+		if r.Exit != 0 || (r.Stderr != "") != warns {
+			t.Fatalf("a grant for %s: %+v", pattern, r)
+		}
+	}
 	_, err = c.CreateVolume(ctx, claim("pvc-1", nil)) // what a controller leaves that is killed halfway
 	must(t, err)
 	created, err := c.CreateVolume(ctx, hourly)
