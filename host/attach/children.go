@@ -21,12 +21,13 @@ func (c *children) Started(pid int) {
 	c.started = append(c.started, pid)
 }
 
-// reap collects the exit status of child processes that have ended.
-func (c *children) reap() {
+// reap collects the exit status of child processes that have ended, and returns how many still run.
+func (c *children) reap() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.started = slices.DeleteFunc(c.started, func(pid int) bool {
 		ended, err := syscall.Wait4(pid, nil, syscall.WNOHANG, nil)
 		return ended != 0 || err != nil
 	})
+	return len(c.started)
 }

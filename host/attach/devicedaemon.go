@@ -65,7 +65,7 @@ type keptDevice struct {
 	err         error
 }
 
-// serve answers requests until ctx ends, or until the channel "idle" ticks while the keeper has no devices and no
+// serve answers requests until ctx ends, or until the channel "idle" ticks while the keeper has no devices, relays or
 // requests, unless it is standalone. The devices stay attached when serve returns.
 func (k *deviceDaemon) serve(ctx context.Context, l net.Listener, idle <-chan time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -83,10 +83,10 @@ func (k *deviceDaemon) serve(ctx context.Context, l net.Listener, idle <-chan ti
 		select {
 		case <-ctx.Done():
 		case <-idle:
-			k.relays.reap()
 		}
 		k.mu.Lock()
-		closed = ctx.Err() != nil || !k.standalone && len(k.devices)+k.calls == 0
+		work := len(k.devices) + k.calls + k.relays.reap()
+		closed = ctx.Err() != nil || !k.standalone && work == 0
 		k.closed = closed
 		k.mu.Unlock()
 	}

@@ -175,6 +175,25 @@ func TestStandaloneKeeper(t *testing.T) {
 	}
 }
 
+func TestAbsenceOfTheKeeper(t *testing.T) {
+	var m Machine
+	const step = externalAbsence / 3
+	now := time.Unix(1e9, 0)
+	expect := func(after, want time.Duration) {
+		t.Helper()
+		now = now.Add(after)
+		if got := m.missedDaemon(now); got != want {
+			t.Errorf("absent for %v, want %v", got, want)
+		}
+	}
+	for i := range time.Duration(4) {
+		expect(step, i*step)
+	}
+	expect(externalAbsence, 0)
+	m.foundDaemon()
+	expect(step, 0)
+}
+
 func TestKeeperRefusesBadRequests(t *testing.T) {
 	r := newRig(t, 1)
 	if meta.CheckVolumeName(deviceDaemonFiles("").name) == nil {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"firn.io/firn/cluster/meta"
@@ -24,6 +25,10 @@ type Machine struct {
 	log     *slog.Logger
 	options MachineOptions
 	children
+
+	mu sync.Mutex
+	// firstMiss and lastMiss span the calls that have found no external keeper, since the last one that did.
+	firstMiss, lastMiss time.Time
 }
 
 // MachineOptions are those Options of a Machine's devices that can be chosen.
@@ -86,6 +91,8 @@ const (
 	deviceDaemonStarts = 3
 	// externalStartTime is how long one call waits for a keeper that something else starts.
 	externalStartTime = 10 * time.Second
+	// externalAbsence is how long calls may find no such keeper, before the Machine starts one after all.
+	externalAbsence = time.Minute
 	// deviceDaemonLogBytes is the size above which the keeper's log file is truncated when a new keeper starts.
 	deviceDaemonLogBytes = 1 << 20
 )
@@ -110,9 +117,12 @@ func (m *Machine) call(ctx context.Context, r daemonRequest) (View, error) {
 			v, err = r.send(ctx, files.dir)
 		}
 		if !errors.Is(err, errNoDeviceDaemon) {
+			if ctx.Err() == nil {
+				m.foundDaemon()
+			}
 			return v, err
 		}
-		if m.options.ExternalDaemon {
+		if m.options.ExternalDaemon && m.missedDaemon(time.Now()) < externalAbsence {
 			if time.Since(begin) < externalStartTime {
 				continue
 			}
@@ -125,10 +135,31 @@ func (m *Machine) call(ctx context.Context, r daemonRequest) (View, error) {
 		}
 		if err := m.startDeviceDaemon(files); err == nil {
 			starts++
+			if m.options.ExternalDaemon {
+				m.log.Warn("the keeper's pod does not run, so the driver has started a keeper that ends with it")
+			}
 		} else if !isKind(err, block.Busy) {
 			return v, err
 		}
 	}
+}
+
+// missedDaemon notes that no keeper runs, and returns for how long that has been so. After a pause between calls,
+// one may have run meanwhile.
+func (m *Machine) missedDaemon(now time.Time) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if now.Sub(m.lastMiss) > externalAbsence/2 {
+		m.firstMiss = now
+	}
+	m.lastMiss = now
+	return now.Sub(m.firstMiss)
+}
+
+func (m *Machine) foundDaemon() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.lastMiss = time.Time{}
 }
 
 // startDeviceDaemon starts the keeper. The error has kind Busy if a keeper is already running, even one

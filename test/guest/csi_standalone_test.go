@@ -89,6 +89,11 @@ func TestCSIStandaloneKeeper(t *testing.T) {
 	waiting.OK()
 	n.each(both, "grep -q /run/csi.firn.io/$v /proc/mounts; "+use)
 
+	// If the keeper stays away, the driver starts one.
+	n.kill("$(cat /tmp/keeper.pid)")
+	n.until("the driver's own keeper", "grep -q 'has started a keeper' /tmp/csi.log")
+	n.each(both, use)
+
 	n.each(both, unstageEach+"; csicall /run/csi.sock Node/NodeUnstageVolume '{"+folder+"}'")
 	n.prints("firn attach ls --json", "[]")
 	n.until("the end of the relays", "! "+relays)

@@ -41,7 +41,7 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 	cmd.Flags().StringVar(&cfg.Zone, "zone", "",
 		"the part of the Kubernetes cluster that can reach this Firn cluster; empty: all of it")
 	cmd.Flags().BoolVar(&cfg.Machine.ExternalDaemon, "external-keeper", false,
-		"start no keeper; 'firn csi keeper RUN-DIR --standalone' runs in another container")
+		"use the keeper that 'firn csi keeper RUN-DIR --standalone' runs in another container")
 	cmd.Flags().StringVar(&cfg.NodeName, "node-name", "", "this node's name in Kubernetes")
 	cmd.Flags().Int64Var(&cfg.MaxVolumes, "max-volumes", 0, "volumes on this node; 0: what a gateway takes; -1: any")
 	cmd.Flags().BoolVar(&cfg.AnyNode, "any-node", false, "also publish volumes to nodes that have not registered")
