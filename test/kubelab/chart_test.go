@@ -3,6 +3,7 @@
 package kubelab
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -59,14 +60,7 @@ const ownServers = `{defaultClass: true, controllerReplicas: 1, console: {type: 
 
 // TestChartServers follows a cluster that one `helm install` has made. A pod writes all the while.
 func TestChartServers(t *testing.T) {
-	erase := func() {
-		uninstall(t)
-		for _, n := range allNodes {
-			n.run(t, "rm -rf /var/lib/firn-server /var/lib/firn-csi /var/lib/disk1; mkdir /var/lib/disk1")
-		}
-	}
-	erase()
-	t.Cleanup(erase)
+	emptyNodes(t)
 	helmRefuses(t, "install", "servers.nodes={box1,box2,box9}", "box9, which is no node")
 	begin := time.Now()
 	install(t, chart, ownServers)
@@ -87,7 +81,7 @@ func TestChartServers(t *testing.T) {
 		run  func(*testing.T, *writer)
 	}{
 		{"console", consoleSignsIn}, {"update", updateWaitsForServers}, {"mistakes", badUpgradesDoNoHarm},
-		{"device", serverWithDeviceComesAndGoes},
+		{"device", serverWithDeviceComesAndGoes}, {"outage", allServersDie},
 	} {
 		if !t.Run(step.name, func(t *testing.T) {
 			w := ns.in(t).writer(app.name, "/data")
@@ -111,6 +105,41 @@ func TestChartServers(t *testing.T) {
 		ns.ready(app.name)
 		ns.exec(app.name, "cd /data; sha256sum -c sum")
 	})
+}
+
+// TestChartTrial: one server with the default disk, and Secrets that Helm has not made.
+func TestChartTrial(t *testing.T) {
+	emptyNodes(t)
+	for _, role := range []string{"server", "controller", "node"} {
+		apply(t, fmt.Sprintf(`{apiVersion: v1, kind: Secret, metadata: {name: firn-join-%s, namespace: %s},
+			stringData: {secret: %q}}`, role, system, rand.Text()+rand.Text()+"\n"))
+	}
+	install(t, chart, `{parameters: {replicas: 1}, driverNodes: {lab/kind: none}, snapshots: true,
+		console: {url: "https://firn.example.com"},
+		servers: {enabled: true, nodes: [box1], createSecrets: false, settings: {FIRN_CAPACITY: 2G}}}`)
+	ns := namespace(t)
+	ns.claim(claim{name: "data"})
+	inServerPod(t, "firn", "volume", "show", ns.bound("data"))
+	if out := inServerPod(t, "firn", "console"); !strings.Contains(out, "https://firn.example.com/console/") {
+		t.Errorf("the link: %s", out)
+	}
+	_, port, _ := strings.Cut(process.Addr(t), ":")
+	process.Launch(t, "kubectl", "-n", system, "port-forward", "service/firn-console", port+":7480")
+	until(t, "the console through kubectl port-forward", func() bool {
+		return process.Try(t, "curl", "-fks", "https://localhost:"+port+"/console/").Exit == 0
+	})
+}
+
+// emptyNodes removes the chart and its data, now and when the test ends.
+func emptyNodes(t *testing.T) {
+	erase := func() {
+		uninstall(t)
+		for _, n := range allNodes {
+			n.run(t, "rm -rf /var/lib/firn-server /var/lib/firn-csi /var/lib/disk1; mkdir /var/lib/disk1")
+		}
+	}
+	erase()
+	t.Cleanup(erase)
 }
 
 func helmRefuses(t *testing.T, verb, set, want string) {
@@ -240,7 +269,7 @@ func badUpgradesDoNoHarm(t *testing.T, w *writer) {
 }
 
 // serverWithDeviceComesAndGoes: a fourth server refuses a device with a file system, and takes it once it is blank.
-func serverWithDeviceComesAndGoes(t *testing.T, _ *writer) {
+func serverWithDeviceComesAndGoes(t *testing.T, w *writer) {
 	n := guests[1]
 	device := n.run(t, "truncate -s 1G /var/lib/device; mkfs.ext4 -q /var/lib/device; losetup -f --show /var/lib/device")
 	t.Cleanup(func() { n.run(t, "losetup -d "+device+"; rm /var/lib/device") })
@@ -251,14 +280,15 @@ func serverWithDeviceComesAndGoes(t *testing.T, _ *writer) {
 	if n.run(t, checksum) != before {
 		t.Fatal("the device was changed")
 	}
-	n.run(t, "blkdiscard -f "+device)
+	w.ns.kubectl("debug", "node/"+n.name, "--profile=sysadmin", "--image="+firnImage, "--",
+		"firn", "disk", "wipe", "--yes", "/host"+device)
 	awaitRollout(t)
 	if servers := serverReplicas(t); len(servers) != 4 {
 		t.Fatalf("replicas by server: %v", servers)
 	}
-	t.Log(kubectl(t, "-n", system, "exec", serverPods(t)[n.name], "--", "firn", "disk", "inspect", device))
-	if n.try(t, "cmp -n 1048576 /dev/zero "+device).Exit != 1 {
-		t.Error("the device is still blank")
+	out := kubectl(t, "-n", system, "exec", serverPods(t)[n.name], "--", "firn", "disk", "inspect", device)
+	if !strings.Contains(out, "of node 4") {
+		t.Errorf("the server does not use its device:\n%s", out)
 	}
 
 	inServerPod(t, "firn", "server", "drain", n.name)
@@ -267,4 +297,15 @@ func serverWithDeviceComesAndGoes(t *testing.T, _ *writer) {
 	if servers := serverReplicas(t); len(servers) != 3 {
 		t.Fatalf("replicas by server: %v", servers)
 	}
+}
+
+func allServersDie(t *testing.T, w *writer) {
+	containers[0].powerOff(t)
+	w.advance()
+	containers[1].powerOff(t)
+	containers[2].powerOff(t)
+	for _, n := range containers {
+		n.powerOn(t)
+	}
+	awaitRollout(t)
 }

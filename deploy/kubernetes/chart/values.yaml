@@ -12,7 +12,7 @@ servers:
   nodes: []
   # A folder on each of them for the catalog and the keys. Without further disks, also for volumes.
   data: /var/lib/firn-server
-  # Folders that exist on each of them, on a disk each, such as [/mnt/disk1, /mnt/disk2=500G].
+  # Folders that exist on each of them, on a disk each, such as [/mnt/a/firn, /mnt/b/firn=500G].
   folders: []
   # Blank devices by node, such as {node-a: [/dev/disk/by-id/nvme-EXAMPLE]}.
   devices: {}
