@@ -152,17 +152,14 @@ spec:
             requests:
               cpu: 10m
               memory: 32Mi
-          args:
-            - csi
-            - --node
-            - --endpoint=unix:///csi/csi.sock
-            - --driver=csi.firn.io
-            - --external-keeper
+          args: [csi, --node, "--endpoint=unix:///csi/csi.sock", "--driver=csi.firn.io"]
           envFrom:
             - configMapRef: {name: firn-csi}
           env:
             - name: FIRN_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            # As a flag, this would keep an older image from starting.
+            - {name: FIRN_EXTERNAL_KEEPER, value: "true"}
           securityContext: {privileged: true}
           volumeMounts:
             - {name: tls, mountPath: /tls, readOnly: true}

@@ -110,8 +110,8 @@ func TestValues(t *testing.T) {
 	// An object must have each text, and lack each one that begins with "!".
 	for set, wants := range map[string]map[string][]string{
 		"": {snapshots: {"!kind"}, server: {"!kind"}, class: {"!parameters", "!is-default"},
-			node: {"--external-keeper"}, keeper: {"OnDelete", "!Probe"}},
-		"keeper.enabled=false": {node: {"--node", "!--external-keeper"}, keeper: {"!kind"}},
+			node: {"FIRN_EXTERNAL_KEEPER"}, keeper: {"OnDelete", "!Probe"}},
+		"keeper.enabled=false": {node: {"--node", "!FIRN_EXTERNAL_KEEPER"}, keeper: {"!kind"}},
 		"snapshots=true": {snapshots: {"CSIVolumeGroupSnapshot=false"},
 			"ClusterRole/firn-csi-snapshots": {"volumesnapshot", "!groupsnapshot"}},
 		"snapshots=true,groupSnapshots=true": {snapshots: {"CSIVolumeGroupSnapshot=true"},
@@ -201,7 +201,7 @@ func TestReusedValues(t *testing.T) {
 		t.Errorf("Kubernetes would refuse to change the class to\n%s", class)
 	}
 	if !strings.Contains(all.get("Deployment/firn-csi-controller"), "replicas: 2") ||
-		strings.Contains(all.get("DaemonSet/firn-csi-node"), "--external-keeper") {
+		strings.Contains(all.get("DaemonSet/firn-csi-node"), "FIRN_EXTERNAL_KEEPER") {
 		t.Errorf("the driver is not as before:\n%s", all)
 	}
 }

@@ -24,19 +24,16 @@ spec:
       containers:
         - name: firn
           {{- include "firn.container" (list . .Values.image "node") | nindent 10 }}
-          args:
-            - csi
-            - --node
-            - --endpoint=unix:///csi/csi.sock
-            - --driver={{ .Values.driver }}
-            {{- if (.Values.keeper).enabled }}
-            - --external-keeper
-            {{- end }}
+          args: [csi, --node, "--endpoint=unix:///csi/csi.sock", "--driver={{ .Values.driver }}"]
           envFrom:
             - configMapRef: {name: firn-csi}
           env:
             - name: FIRN_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- if (.Values.keeper).enabled }}
+            # As a flag, this would keep an older image from starting.
+            - {name: FIRN_EXTERNAL_KEEPER, value: "true"}
+            {{- end }}
           {{- include "firn.nodeMounts" . | nindent 10 }}
             - {name: socket, mountPath: /csi}
         - name: registrar
