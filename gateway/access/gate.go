@@ -220,6 +220,10 @@ func (g *Gate) takeSlot(h *gateway.Handle, c Client, state Attached) *Use {
 	}
 	g.hosts.forget(g.gateway.Volumes())
 	g.hosts.add(u, c.Host, state.Admission, state.AttachEpoch)
+	// The other host of a migration may have left before this attachment, and would keep its place forever.
+	for _, host := range state.Admission.Hosts {
+		g.hosts.await(g.store, absentHost{id, host.ID}, state.AttachEpoch)
+	}
 	return u
 }
 

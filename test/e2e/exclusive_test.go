@@ -172,3 +172,26 @@ func TestExclusiveUse(t *testing.T) {
 	_, err = b.enter(second)
 	replaced(err)
 }
+
+// TestMigrationFromAHostThatHasLeft: the source of a migration loses its place also if the gateway never saw it
+// leave, so that the next migration is possible.
+func TestMigrationFromAHostThatHasLeft(t *testing.T) {
+	t.Parallel()
+	up := process.Up(t, t.TempDir())
+	up.Command("volume", "create", "v", "4M")
+	a, b := newHost(t, "host-a"), newHost(t, "host-b")
+	a.mustEnter(up)
+	up.Command("volume", "admit", "v", "host-b")
+	b.mustEnter(up)
+	up.Kill()
+	up = up.Again()
+	process.Until(t, "host-b to connect again", func() bool {
+		_, err := b.enter(up)
+		return err == nil
+	})
+	process.Until(t, "host-a to be struck off", func() bool {
+		return !strings.Contains(up.Command("volume", "ls"), "host-a")
+	})
+	up.Command("volume", "admit", "v", "host-c")
+	newHost(t, "host-c").mustEnter(up)
+}
