@@ -48,6 +48,11 @@ fs-suites: ## Run pjdfstest and xfstests on `firn fs`: PJDFSTEST=dir XFSTESTS=di
 fs-bench: ## Measure `firn fs` beside the stock NFS server, with FILES=n small files; see docs/reference/benchmarks.md
 	go test -tags suites ./test/guest -v -count=1 -timeout 0 -run TestFileSpeed -files $(or $(FILES),10000)
 
+.PHONY: test-proxmox
+test-proxmox: ## Test the plugin with Proxmox's own storage code: PVE=dir; see docs/reference/proxmox.md
+	go run ./test/run -only tools
+	go test -tags suites ./test/guest -v -count=1 -timeout 0 -run 'TestProxmox/$(ONLY)' -pve "$(abspath $(PVE))"
+
 # Builds static programs in $(IMAGES)/dist. Each image contains only its programs from there.
 IMAGES = .
 images: export CGO_ENABLED = 0

@@ -16,8 +16,15 @@ import (
 // keeps an archive of it.
 func debian(t testing.TB) string {
 	t.Helper()
-	archive, err := cached("debian.tar", func(_, to string) error {
-		out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include=systemd-sysv,udev,kmod,e2fsprogs",
+	return debianWith(t, "debian.tar")
+}
+
+// debianWith is like debian, with more packages. name is that of its archive.
+func debianWith(t testing.TB, name string, more ...string) string {
+	t.Helper()
+	include := strings.Join(append([]string{"systemd-sysv", "udev", "kmod", "e2fsprogs"}, more...), ",")
+	archive, err := cached(name, func(_, to string) error {
+		out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include="+include,
 			"bookworm", to+".new.tar").CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("mmdebstrap: %w\n%s", err, out)
