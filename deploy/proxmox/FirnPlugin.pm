@@ -427,7 +427,7 @@ sub volume_rollback_is_possible {
 sub volume_snapshot_rollback {
     my ($class, $scfg, $storeid, $volname, $snap) = @_;
     my $firn = Client->new($storeid, $scfg);
-    device($storeid, $scfg, $volname)->detach();
+    device($storeid, $scfg, $volname)->vacate(disk($volname)->{vmid});
     my $kept = $firn->run('volume', 'revert', snapshot($scfg, $volname, $snap))->{kept};
     # Proxmox has asked to discard that state, and would never show or remove its snapshot.
     eval { $firn->run('snapshot', 'rm', $kept, '--yes'); 1 } or log_warn($@);

@@ -14,7 +14,7 @@ import (
 func pveDevices(n, other pveNode, id string) {
 	name := "vm-" + id + "00-disk-0"
 	disk, device := n.ok("pve vdisk_alloc tank "+id+"00 raw - 8192"), "/dev/firn/lab."+name
-	n.prints("pve map_volume "+disk, device)
+	n.prints("touch /etc/pve/local/lxc/"+id+"00.conf; pve map_volume "+disk, device)
 	n.ok("mkfs.ext4 -q " + device + "; mount " + device + " /mnt; echo first > /mnt/file")
 	n.ok("fsfreeze -f /mnt; pve volume_snapshot " + disk + " one; fsfreeze -u /mnt; echo second > /mnt/file")
 	n.ok("pve volume_resize "+disk+" 16777216; blockdev --getsize64 "+device, "16777216")
@@ -165,7 +165,11 @@ func (l *pveLab) migration(a, b pveNode) {
 	a.writes("after an aborted migration")
 	l.awaitHolder(m, a)
 
+	// The disk of a TPM is activated twice.
+	pid := "systemctl show -p MainPID firn-proxmox@" + m.volume
+	first := b.ok("pve from=" + a.name + " map_volume " + m.disk + " > /dev/null; " + pid)
 	b.expectMachine(m, a)
+	b.prints(pid, first)
 	a.handOver(m, b)
 	l.awaitHolder(m, b)
 

@@ -22,6 +22,7 @@ use constant {
     # Proxmox deactivates a volume without waiting until QEMU has closed it.
     CLOSE_SECONDS => 15,
     GROW_SECONDS => 60,
+    LAPSE_SECONDS => 60,
     LOCK_SECONDS => 300,
     IDLE_SECONDS => 600,
     RETRY_SECONDS => 0.5,
@@ -179,17 +180,19 @@ sub attach_disk {
         my $volume = $firn->run('volume', 'show', $name);
         my @nodes = nodes_of($volume);
         my @others = grep { $_ ne $me } @nodes;
+        my $admitted = @others < @nodes;
+        my $migrating = $source && grep { $_ eq $source } @others;
         if (my $view = $self->attached_as($volume->{id})) {
-            # A device in use is one end of a migration. An unused one is left over from it.
-            if (@nodes && !@others || $self->stop()) {
+            # Beside another host, a device in use is one end of a migration, and an unused one a leftover.
+            if ($admitted && (!@others || $migrating) || $self->stop()) {
                 $self->start('--exclusive') if !$view->{kept};
                 return;
             }
-            @nodes = nodes_of($firn->run('volume', 'show', $name));
         }
-        if ($source && grep { $_ eq $source } @others) {
-            $firn->run('volume', 'admit', $volume->{id}, (POSIX::uname())[1])
-                if !grep { $_ eq $me } @nodes;
+        if ($migrating) {
+            # The other host of the last migration may keep its place for some seconds.
+            my ($end, @admit) = (time + LAPSE_SECONDS, 'volume', 'admit', $name, (POSIX::uname())[1]);
+            sleep RETRY_SECONDS until $firn->run_unless(time < $end ? Client->BUSY : 0, @admit);
             return $self->start('--exclusive');
         }
         if (@others && !$source && guest_is_here($vmid)) {
@@ -203,6 +206,13 @@ sub attach_disk {
             die "$name is used by @left: stop its guest there first, or migrate it\n";
         }
     });
+}
+
+# Frees a disk of the stopped guest $vmid, also from a host that has only just left, or is dead.
+sub vacate {
+    my ($self, $vmid) = @_;
+    $self->detach();
+    $self->{firn}->run('volume', 'release', $self->{export}, '--yes') if guest_is_here($vmid);
 }
 
 # QEMU and resize2fs look at the device as soon as the volume has grown.
