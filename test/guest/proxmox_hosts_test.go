@@ -239,7 +239,14 @@ func (l *pveLab) fencing(a, b pveNode) {
 	a.start(m)
 	b.lost(m)
 	a.writes("after the old host was fenced")
-	a.stop(m)
+
+	// A device that does not know yet that it is fenced does not count as active.
+	signal := "systemctl kill firn-proxmox@" + m.volume + " -s "
+	a.ok(signal + "STOP")
+	l.shell(a.t).ok("firn volume release --yes " + m.volume)
+	a.refused(activate, "has it open")
+	a.ok(signal + "CONT")
+	a.lost(m)
 }
 
 // hostAsServer makes a one of Firn's servers, so that its gateway is cut off together with it.

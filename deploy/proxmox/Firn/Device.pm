@@ -184,10 +184,11 @@ sub attach_disk {
         my $migrating = $source && grep { $_ eq $source } @others;
         if (my $view = $self->attached_as($volume->{id})) {
             # Beside another host, a device in use is one end of a migration, and an unused one a leftover.
-            if ($admitted && (!@others || $migrating) || $self->stop()) {
+            if ($admitted && (!@others || $migrating || $self->stop())) {
                 $self->start('--exclusive') if !$view->{kept};
                 return;
             }
+            $self->must_stop();
         }
         if ($migrating) {
             # The other host of the last migration may keep its place for some seconds.
