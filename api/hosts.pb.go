@@ -140,12 +140,9 @@ func (*PublishResponse) Descriptor() ([]byte, []int) {
 }
 
 type RegisterNodeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Host  string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"` // as in PublishRequest
-	// These tell apart nodes with one host name: the name in Kubernetes if both have one, and otherwise
-	// an identifier of the machine.
-	NodeName      string `protobuf:"bytes,2,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
-	Machine       string `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`                         // as in PublishRequest
+	NodeName      string                 `protobuf:"bytes,2,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"` // in Kubernetes; without it, equal host names go unnoticed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -190,13 +187,6 @@ func (x *RegisterNodeRequest) GetHost() string {
 func (x *RegisterNodeRequest) GetNodeName() string {
 	if x != nil {
 		return x.NodeName
-	}
-	return ""
-}
-
-func (x *RegisterNodeRequest) GetMachine() string {
-	if x != nil {
-		return x.Machine
 	}
 	return ""
 }
@@ -415,11 +405,10 @@ const file_hosts_proto_rawDesc = "" +
 	"\x06folder\x18\x03 \x01(\tR\x06folder\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12'\n" +
 	"\x0fregistered_only\x18\x05 \x01(\bR\x0eregisteredOnly\"\x11\n" +
-	"\x0fPublishResponse\"`\n" +
+	"\x0fPublishResponse\"F\n" +
 	"\x13RegisterNodeRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x1b\n" +
-	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x18\n" +
-	"\amachine\x18\x03 \x01(\tR\amachine\"?\n" +
+	"\tnode_name\x18\x02 \x01(\tR\bnodeName\"?\n" +
 	"\x14RegisterNodeResponse\x12'\n" +
 	"\x0fmax_connections\x18\x01 \x01(\x03R\x0emaxConnections\"\x14\n" +
 	"\x12ListClientsRequest\"N\n" +

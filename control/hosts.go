@@ -72,7 +72,7 @@ func (a hostsAPI) checkRegistered(ctx context.Context, host string) error {
 		return err
 	}
 	return block.Errorf(block.NotFound,
-		"no node %.80q has registered: start or upgrade the driver there, and see its log; if it cannot reach the admin API, give the controller --any-node",
+		"no node %.80q has registered: start or upgrade the driver there, and see its log; if it cannot reach the admin API, give the controller --registered-only=false",
 		host)
 }
 
@@ -84,7 +84,7 @@ func (a hostsAPI) RegisterNode(ctx context.Context, r *api.RegisterNodeRequest) 
 		return nil, block.Errorf(block.Denied,
 			"%q may not register the node %.80q: give the node a certificate with its host name", caller, r.Host)
 	}
-	err := meta.RegisterHost(ctx, a.store, r.Host, meta.HostMeta{Node: r.NodeName, Machine: r.Machine})
+	err := meta.RegisterHost(ctx, a.store, r.Host, meta.HostMeta{Node: r.NodeName})
 	return &api.RegisterNodeResponse{MaxConnections: int64(a.nbd().Max)}, err
 }
 

@@ -1,7 +1,6 @@
 package meta
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -22,21 +21,13 @@ const (
 // HostMeta notes a node of Kubernetes while it runs the driver. No rule about data depends on it.
 type HostMeta struct {
 	V int `json:"v"`
-	// Node is its name in Kubernetes. Either may be empty.
-	Node    string `json:"node,omitempty"`
-	Machine string `json:"machine,omitempty"`
-}
-
-func (h HostMeta) is(other HostMeta) bool {
-	if h.Node != "" && other.Node != "" {
-		return h.Node == other.Node
-	}
-	return h.Machine == other.Machine
+	// Node is its name in Kubernetes. It may be empty.
+	Node string `json:"node,omitempty"`
 }
 
 // RegisterHost notes for HostLease that h has a host name. The error has kind Exists if another node has it.
 func RegisterHost(ctx context.Context, s Store, host string, h HostMeta) error {
-	if host == "" || max(len(host), len(h.Node), len(h.Machine)) > maxHostText {
+	if host == "" || max(len(host), len(h.Node)) > maxHostText {
 		return block.Errorf(block.Invalid, "a node needs a host name, and its names have at most %d bytes", maxHostText)
 	}
 	h.V = Format
@@ -49,10 +40,12 @@ func RegisterHost(ctx context.Context, s Store, host string, h HostMeta) error {
 		switch {
 		case err != nil:
 			return false, err
-		case kv.Exists() && !was.is(h):
+		case was.Node != "" && h.Node == "":
+			return true, nil
+		case was.Node != "" && was != h:
 			return false, block.Errorf(block.Exists,
 				"another node, %q, has the host name %q, by which Firn tells nodes apart: give each node its own, and restart its driver; if that node is gone, wait %.0f s",
-				cmp.Or(was.Node, was.Machine), host, HostLease.Seconds())
+				was.Node, host, HostLease.Seconds())
 		case was == h:
 			if err := s.KeepAlive(ctx, kv.Lease); !errors.Is(err, block.NotFound) {
 				return true, err

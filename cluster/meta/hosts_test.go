@@ -10,18 +10,15 @@ import (
 
 func TestOneNodeHasAHostName(t *testing.T) {
 	f := newFixture(t, 0)
-	register := func(node, machine string) error {
-		return meta.RegisterHost(ctx, f.s, "host", meta.HostMeta{Node: node, Machine: machine})
-	}
-	f.ok(register("", "1"))
-	f.want(register("", "2"), block.Exists, `"1", has the host name`)
-	f.ok(register("a", "1"))
+	register := func(node string) error { return meta.RegisterHost(ctx, f.s, "host", meta.HostMeta{Node: node}) }
 	for range 3 {
-		f.ok(register("a", "2")) // its machine was replaced
+		f.ok(register(""))
+		f.ok(register("a"))
+		f.ok(register(""))
 		f.world.RunFor(meta.HostLease * 2 / 3)
-		f.want(register("b", "2"), block.Exists, `"a", has the host name`)
+		f.want(register("b"), block.Exists, `"a", has the host name`)
 	}
 	f.world.RunFor(meta.HostLease)
-	f.ok(register("b", "2"))
-	f.want(register(strings.Repeat("x", 257), ""), block.Invalid, "at most")
+	f.ok(register("b"))
+	f.want(register(strings.Repeat("x", 257)), block.Invalid, "at most")
 }

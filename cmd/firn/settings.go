@@ -15,9 +15,9 @@ import (
 var settings = strings.Fields(`
 	json api profile timeout insecure tls-ca tls-cert tls-key nbd nbd-tls-ca nbd-tls-cert nbd-tls-key run-dir server
 	replicas block-size quota iops bandwidth tier size snapshots if-missing every secret-file token-file once sort
-	rdma rdma-unencrypted store-key external-keeper
+	rdma rdma-unencrypted registered-only store-key external-keeper
 	disk notes http iscsi listen etcd etcd-cacert etcd-cert etcd-key no-fua no-io-uring
-	any-node balance controller encrypt foreground index-journal iscsi-auto node pprof read-only strict-reads wire`)
+	balance controller encrypt foreground index-journal iscsi-auto node pprof read-only strict-reads wire`)
 
 // onlySettingsAreConfigured confines the flags of cmd and of all commands below it to the command line, except
 // for settings, and for the flags of servers that take a value. So a new flag gives no consent by mistake.

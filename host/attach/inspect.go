@@ -3,8 +3,6 @@ package attach
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"fmt"
 	"time"
 
 	"firn.io/firn/host/locate"
@@ -19,9 +17,6 @@ const (
 	headTime     = 5 * time.Second
 	headGateways = 3
 )
-
-// Fingerprint tells this machine from others, without revealing its machine id.
-func Fingerprint() string { return fmt.Sprintf("machine-%.8x", sha256.Sum256([]byte(machine()))) }
 
 // IsLUKS reports whether a volume that begins with head is encrypted.
 func IsLUKS(head []byte) bool { return bytes.HasPrefix(head, []byte(luksMagic)) }

@@ -28,8 +28,8 @@ type controllerService struct {
 	*driver
 	remote remote.Cluster
 	// nbd says how to read the source of a clone.
-	nbd     attach.MachineOptions
-	anyNode bool // as in Config
+	nbd            attach.MachineOptions
+	registeredOnly bool // as in Config
 	// listing serializes the calls that fetch a list of all volumes or snapshots. Kubernetes makes up to 100 calls
 	// at a time, and 100 such lists would take hundreds of MiB.
 	listing sync.Mutex

@@ -40,10 +40,10 @@ type Config struct {
 	// NodeName is this node's name in Kubernetes, or empty.
 	NodeName string
 	// MaxVolumes is how many volumes the scheduler may place on this node. 0 means as many as a gateway takes from
-	// one host, and -1 any number.
+	// one host if NodeName is set, and -1 any number.
 	MaxVolumes int64
-	// AnyNode makes the controller publish volumes to nodes that have not registered.
-	AnyNode bool
+	// RegisteredOnly makes the controller refuse nodes that have not registered.
+	RegisteredOnly bool
 	// Machine says how the node role attaches volumes.
 	Machine attach.MachineOptions
 }
@@ -61,7 +61,7 @@ func Run(ctx context.Context, cluster remote.Cluster, cfg Config, log *slog.Logg
 		busy: map[string]bool{}}
 	if cfg.Controller {
 		d.controller = newController(d, cluster)
-		d.controller.anyNode, d.controller.nbd = cfg.AnyNode, cfg.Machine
+		d.controller.registeredOnly, d.controller.nbd = cfg.RegisteredOnly, cfg.Machine
 	}
 	defer cluster.Follow(ctx, "", log)()
 	if cfg.Node {

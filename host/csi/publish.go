@@ -45,7 +45,7 @@ func (c *controllerService) ControllerPublishVolume(ctx context.Context,
 
 // grant lets a node use a volume. It does so in every mode, so that the cluster can be closed later.
 func (c *controllerService) grant(ctx context.Context, r *api.PublishRequest) error {
-	r.RegisteredOnly = !c.anyNode
+	r.RegisteredOnly = c.registeredOnly
 	return c.remote.Call(func(rpc *client.Client) error {
 		if _, err := rpc.Hosts.Publish(ctx, r); !errors.Is(err, client.ErrUnknownMethod) {
 			return err

@@ -12,7 +12,6 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/host/attach"
 	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
 )
@@ -38,9 +37,12 @@ type registration struct {
 }
 
 func newRegistration(cluster remote.Cluster, cfg Config, log *slog.Logger) (*registration, error) {
+	if cfg.NodeName == "" { // older manifests had no limit, and shared claims count toward one
+		cfg.MaxVolumes = cmp.Or(cfg.MaxVolumes, -1)
+	}
 	host, err := os.Hostname()
 	return &registration{cluster: cluster.Sticky(), log: log, limit: cfg.MaxVolumes,
-		request: &api.RegisterNodeRequest{Host: host, NodeName: cfg.NodeName, Machine: attach.Fingerprint()}}, err
+		request: &api.RegisterNodeRequest{Host: host, NodeName: cfg.NodeName}}, err
 }
 
 // renew registers the node, and reports whether that has worked.

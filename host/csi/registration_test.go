@@ -16,6 +16,7 @@ func TestNodesRegister(t *testing.T) {
 	up, ctx := process.Up(t, t.TempDir(), "--nbd-connections", "500"), t.Context()
 	owner, ofA := ownerOfClaims(t, up), withToken(t, up, "a")
 	c := controllerWith(owner)
+	c.registeredOnly = true
 	node := func(cfg client.Config, host, name string) *nodeService {
 		other := controllerWith(cfg)
 		self, err := newRegistration(other.remote, Config{NodeName: name}, other.log)
@@ -48,8 +49,9 @@ func TestNodesRegister(t *testing.T) {
 	wantKind(t, publish("b"), block.NotFound, `no node "b" has registered`)
 	takes(node(owner, "b", "second"), 500)
 	must(t, publish("b"))
-	takes(node(client.Config{Gateways: []string{accepttest.Refusing(t)}}, "far", ""), 0)
-	c.anyNode = true
+	takes(node(client.Config{Gateways: []string{accepttest.Refusing(t)}}, "far", "far"), 0)
+	takes(node(ofA, "a", ""), 0) // older manifests give no name
+	c.registeredOnly = false
 	must(t, publish("far"))
 	for limit, want := range map[int64]int64{7: 7, -1: 0} {
 		a.self.limit = limit

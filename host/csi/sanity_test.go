@@ -81,6 +81,7 @@ func startDriverWith(t *testing.T, api string, tls *certs.Mutual) (d *driver, so
 func TestSanity(t *testing.T) {
 	up := process.Up(t, t.TempDir())
 	d, socket := startDriver(t, up.API)
+	d.controller.registeredOnly = true
 	process.Until(t, "the node has registered", func() bool { return d.node.self.renew(t.Context()) })
 	defer d.node.self.start()(t.Context())
 	gomega.RegisterFailHandler(ginkgo.Fail)
