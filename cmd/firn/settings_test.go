@@ -72,7 +72,7 @@ func configFile(t *testing.T, text string) string {
 // switch that is not known to be harmless, or sets a flag that says what is deleted.
 func TestConsentIsTyped(t *testing.T) {
 	harmless := strings.Fields(`no-fua no-io-uring
-		balance controller encrypt foreground if-missing insecure iscsi-auto json node once
+		balance controller encrypt external-keeper foreground if-missing insecure iscsi-auto json node once
 		pprof rdma rdma-unencrypted read-only registered-only strict-reads wire index-journal`)
 	choosing := regexp.MustCompile(`^(keep|accept|at$|as-of|to$|lun$|older|before)`)
 	checked := 0
