@@ -254,7 +254,7 @@ func (a *deviceAttachment) claimOrReport(ctx context.Context, ready func(View) e
 	return nil, ready(other)
 }
 
-// finish disconnects the device if ctx asks for that. err is the result of run.
+// finish disconnects the device if ctx asks for that. err is the result of run. It may be repeated.
 func (a *deviceAttachment) finish(ctx context.Context, err error) error {
 	v := a.end()
 	if v.Device == "" || !errors.Is(context.Cause(ctx), errDetach) {
@@ -303,7 +303,7 @@ func (a *deviceAttachment) run(ctx context.Context, ready func(View) error) erro
 		return errors.Join(err, a.files.remove())
 	}
 	if errors.Is(context.Cause(ctx), errDetach) {
-		return nil
+		return d.Part(func() error { return a.finish(ctx, nil) })
 	}
 	if ctx.Err() != nil && !a.view().Locked {
 		a.log.Info("stopped; the device stays, but a lost connection is not replaced until the volume is attached again",

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -139,4 +140,16 @@ func (ts *tlsTunnels) close() {
 	}
 	ts.mu.Unlock()
 	ts.over.Wait()
+}
+
+// Part calls disconnect, which must disconnect the device, and waits until the kernel's NBD_CMD_DISC has passed through
+// TLS. Without that request, the server takes this machine for lost. Call Part between Run and Close.
+func (d *Device) Part(disconnect func() error) error {
+	stalled := time.AfterFunc(heldTime+d.cfg.slack, d.tunnels.close)
+	defer stalled.Stop()
+	err := disconnect()
+	if err == nil {
+		d.tunnels.over.Wait()
+	}
+	return err
 }

@@ -8,6 +8,7 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"io"
 	"math/big"
 	"net"
@@ -141,5 +142,45 @@ func TestTLS(t *testing.T) {
 	}
 	if n, err := second.Read(data[:1]); err == nil {
 		t.Errorf("%d bytes on a connection after Close", n)
+	}
+}
+
+// parting notes that a client has disconnected in order.
+type parting struct {
+	one
+	parted, closed chan struct{}
+}
+
+func (p parting) Open(ctx context.Context, name string) (*nbd.Export, error) {
+	e, err := p.one.Open(ctx, name)
+	e.Disconnected, e.Close = func() { close(p.parted) }, func() { close(p.closed) }
+	return e, err
+}
+
+func TestDisconnectPassesThroughTLS(t *testing.T) {
+	t.Parallel()
+	pair, pool := certificate(t)
+	p := parting{one{blocktest.New(blocktest.Options{Name: "v", Bytes: 1 << 20})}, make(chan struct{}),
+		make(chan struct{})}
+	addr, _ := startServerOf(t, p, nbd.Options{TLS: &tls.Config{Certificates: []tls.Certificate{pair}}})
+	k := &driver{}
+	d, err := patient(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1,
+		TLS: &tls.Config{RootCAs: pool}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = d.Part(func() error {
+		nc := k.conn(t).(*net.UnixConn)
+		_, err := nc.Write(wire.AppendRequest(nil, wire.SimpleReplies, wire.Request{Command: wire.CmdDisc}))
+		return errors.Join(err, nc.CloseWrite())
+	})
+	if err := errors.Join(err, d.Close()); err != nil {
+		t.Fatal(err)
+	}
+	<-p.closed
+	select {
+	case <-p.parted:
+	default:
+		t.Error("the server has only seen a broken connection")
 	}
 }
