@@ -43,8 +43,9 @@ func (s Search) JoinBySecret(ctx context.Context, by BySecret, limit time.Durati
 	err = bootstrap.Retry(ctx, func(why error) { warn("waiting for the cluster: " + why.Error()) }, func() (err error) {
 		if v = had; !named || held.Refresh(ctx) != nil { // at a new address, the secret would not give it its name
 			v, err = s.joinAny(ctx, peers, secret, by.Name)
+			return err
 		}
-		return err
+		return held.CheckRevoked(ctx)
 	})
 	if held != nil && errors.Is(err, block.Unavailable) {
 		warn("the profile stays as it is: " + err.Error())

@@ -114,7 +114,7 @@ func (h *Holder) Refresh(ctx context.Context) error {
 	var g grant
 	who, renewal := IdentityOf(held)
 	if renewal == nil && time.Now().After(who.Renew) {
-		g, renewal = h.renew(ctx)
+		g, renewal = h.renew(ctx, h.Servers())
 	}
 	if stored, _ := LoadProfile(h.dir); g.pair == nil && !p.Roster.Newer(stored.Roster) {
 		return renewal
@@ -170,12 +170,22 @@ func (h *Holder) survey(ctx context.Context) (failure error) {
 	return failure
 }
 
-// renew gets a client's certificate from any server.
-func (h *Holder) renew(ctx context.Context) (grant, error) {
+// CheckRevoked returns an error if the preferred server refuses to renew a client's certificate. Refresh notices that
+// only when a renewal is due. The profile is not changed.
+func (h *Holder) CheckRevoked(ctx context.Context) error {
+	all := h.Servers()
+	if _, err := h.renew(ctx, all[:min(1, len(all))]); errors.Is(err, block.Denied) {
+		return err
+	}
+	return nil
+}
+
+// renew gets a client's certificate from any of servers.
+func (h *Holder) renew(ctx context.Context, servers []Server) (grant, error) {
 	caller := NewCaller(h.certificates.Config)
 	defer caller.Close()
 	g, err := obtain(func(q ClientRequest, a *ClientResponse) (err error) {
-		for _, s := range h.Servers() {
+		for _, s := range servers {
 			if err = caller.Call(ctx, s.Addr, PathRefresh, q, a); err == nil {
 				break
 			}
@@ -190,7 +200,7 @@ func (h *Holder) renew(ctx context.Context) (grant, error) {
 
 // Derive uses a server's profile to get that of a client with RoleAttach, and stores it in dir.
 func (h *Holder) Derive(ctx context.Context, dir string) (*Holder, error) {
-	g, err := h.renew(ctx)
+	g, err := h.renew(ctx, h.Servers())
 	if err != nil {
 		return nil, err
 	}

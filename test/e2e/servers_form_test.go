@@ -96,6 +96,9 @@ func TestServersFormACluster(t *testing.T) {
 		t.Fatal("a second node with the same name is not refused")
 	}
 	a.firn(strings.Fields(advice)...)
+	process.Until(t, "the refusal of the revoked node", func() bool {
+		return strings.Contains(worker.try(join("node")...).Stderr, "was revoked")
+	})
 	twin.firn(join("node")...)
 	twin.setAddress(99)
 	twin.firn(join("node")...)
