@@ -3,6 +3,7 @@ package guest
 import (
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -143,8 +144,10 @@ func TestCSIMemory(t *testing.T) {
 	}
 	const read = "dd if=/dev/firn/$v bs=256k count=1 iflag=direct status=none | cmp - /tmp/data"
 	measure("before any is staged")
-	n.Run("csicall /run/csi.sock Node/NodeStageVolume $(" + all +
-		`echo '{"volumeId":"'$v'","stagingTargetPath":"/run/raw",` + rawUse + `}'; done)`)
+	for some := range slices.Chunk(volumes, 10) { // a busy guest may time out, so repeat as kubelet does
+		n.until("staging", "csicall /run/csi.sock Node/NodeStageVolume $(for v in "+strings.Join(some, " ")+
+			`; do echo '{"volumeId":"'$v'","stagingTargetPath":"/run/raw",`+rawUse+`}'; done)`)
+	}
 	n.prints(`grep -l '"tls": true' /run/firn/attach/*.json | wc -l`, fmt.Sprint(len(volumes)))
 	measure("staged")
 	n.Run("head -c 262144 /dev/urandom > /tmp/data")
