@@ -28,6 +28,8 @@ spec:
           env:
             - {name: POSTGRES_PASSWORD, value: change-me}
             - {name: PGDATA, value: /data/postgres}
+          resources:
+            requests: {cpu: 250m, memory: 256Mi}
           volumeMounts:
             - {name: data, mountPath: /data}
       volumes:

@@ -146,7 +146,7 @@ spec:
       image: %s
       args: [fs, serve, home, "--listen=%s:7420", --profile=/profile]
       securityContext: {privileged: true}
-      resources: {requests: {cpu: 600m}} # with less, a busy guest lets its TLS handshakes time out
+      resources: {requests: {cpu: 400m}} # without it, a busy guest lets its TLS handshakes time out
       volumeMounts:
         - {name: profile, mountPath: /profile}
         - {name: dev, mountPath: /dev}

@@ -208,7 +208,8 @@ func (ns *space) pod(p pod) {
 	}
 	ns.apply(fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: %s}, spec: {nodeSelector: {%s},
 		terminationGracePeriodSeconds: 1, automountServiceAccountToken: false, volumes: [%s],
-		containers: [{name: main, image: %q, command: [sh, -ec, %q], volumeMounts: [%s], volumeDevices: [%s]}], %s}}`,
+		containers: [{name: main, image: %q, command: [sh, -ec, %q], volumeMounts: [%s], volumeDevices: [%s],
+			resources: {requests: {cpu: 100m}}}], %s}}`,
 		p.name, where, volumes, busybox, cmp.Or(p.script, "exec sleep 2147483647"), mounts, devices, p.more))
 }
 
