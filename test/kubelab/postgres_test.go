@@ -59,7 +59,9 @@ func (c *enrolled) testPostgreSQL(t *testing.T) {
 		ns.await("pods", "{.items[*].spec.nodeName}", n.name)
 		ns.ready("postgres-0")
 		address = ns.get("pod/postgres-0", "{.status.podIP}")
-		until(t, "PostgreSQL on "+n.name, func() bool { return process.Try(t, "psql", psql("-c", "select")...).Exit == 0 })
+		until(t, "PostgreSQL on "+n.name, func() bool {
+			return process.Try(t, "psql", psql("-c", "select")...).Exit == 0
+		})
 	}
 	awaitOn(dying)
 	kubectl(t, "uncordon", spare.name)
@@ -90,7 +92,8 @@ func (c *enrolled) testPostgreSQL(t *testing.T) {
 	process.Measured(t, "PostgreSQL, %d commits: volume moved %.0f s after the taint, answers after %.0f s",
 		len(committed), moved.Seconds(), time.Since(start).Seconds())
 	found := process.Run(t, "psql", psql("-c", "select id from rows")...)
-	if lost := slices.DeleteFunc(committed, func(id string) bool { return strings.Contains(found, id) }); len(lost) > 0 {
+	lost := slices.DeleteFunc(committed, func(id string) bool { return strings.Contains(found, id) })
+	if len(lost) > 0 {
 		t.Errorf("%d acknowledged commits are lost, such as %s", len(lost), lost[0])
 	}
 	damage := process.Run(t, "psql", psql("-c", "select bt_index_parent_check('rows_pkey', true)",
