@@ -175,6 +175,7 @@ func TestCSI(t *testing.T) {
 	n.rawVolume()
 	n.rawReaders()
 	n.lost(id)
+	n.cleanMove()
 	n.manyDevices()
 	if long {
 		n.sanity()
@@ -234,6 +235,22 @@ func (n *csiNode) interruptedMkfs(fileSystem string) {
 		n.prints("echo kept >> /run/new/f; wc -l < /run/new/f", lines)
 		n.node("Node/NodeUnstageVolume", "{"+stage+"}")
 	}
+}
+
+// cleanMove unstages a volume with TLS. Its release is then not logged as a cut-off.
+func (n *csiNode) cleanMove() {
+	secured := &csiNode{Guest: n.Guest, server: securedServer(n.t, n.Guest, "--log-level", "info", "--volume", "v=8M")}
+	n.kill("$(cat /tmp/csi.pid)")
+	secured.startNode(" --nbd-tls-ca /etc/cert.pem --nbd-tls-cert /etc/cert.pem --nbd-tls-key /etc/key.pem")
+	const stage = `"volumeId":"v","stagingTargetPath":"/run/raw"`
+	process.Until(n.t, "a clean move in the log", func() bool { // the gateway notes a detach in the background
+		n.node("Node/NodeStageVolume", "{"+stage+","+rawUse+"}")
+		n.node("Node/NodeUnstageVolume", "{"+stage+"}")
+		secured.server.Command("volume", "release", "v", "--yes")
+		return strings.Contains(secured.server.Stderr.String(), "released after a clean detach")
+	})
+	n.kill("$(cat /tmp/csi.pid)")
+	n.startNode("")
 }
 
 // sanity runs all tests of the CSI project, with real devices and mounts.
