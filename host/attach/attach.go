@@ -25,7 +25,6 @@ import (
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/nbd/attach"
-	"firn.io/firn/nbd/client"
 )
 
 // Start attaches a volume or a snapshot, and returns once its device is ready. A background process keeps the
@@ -77,8 +76,6 @@ type deviceAttachment struct {
 	key []byte
 	// clusters is nil outside the keeper.
 	clusters *sharedClusters
-	// dial makes another connection of the device's session, once run has opened the device.
-	dial func(context.Context) (*client.Conn, error)
 
 	// mu guards the state field and the state file.
 	mu    sync.Mutex
@@ -268,24 +265,7 @@ func (a *deviceAttachment) finish(ctx context.Context, err error) error {
 			return err
 		}
 	}
-	if err = a.files.disconnect(); err == nil && v.TLS && v.Live > 0 && a.dial != nil {
-		a.signOff(ctx)
-	}
-	return err
-}
-
-// signOffTime limits how long signOff delays a detach.
-const signOffTime = 2 * time.Second
-
-// signOff tells the gateway that a device with TLS was detached cleanly. The kernel cannot, since the tunnels end
-// first. If it fails, the gateway waits for this host as for one that has crashed.
-func (a *deviceAttachment) signOff(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), signOffTime)
-	defer cancel()
-	if c, err := a.dial(ctx); err == nil {
-		defer context.AfterFunc(ctx, func() { c.Abort() })()
-		c.Close()
-	}
+	return a.files.disconnect()
 }
 
 // errDetach is the cause with which the keeper cancels a device's context in order to disconnect the device.
@@ -304,7 +284,6 @@ func (a *deviceAttachment) run(ctx context.Context, ready func(View) error) erro
 		return err
 	}
 	defer d.Close()
-	a.dial = d.Dial
 	stopHTTP, err := a.serveHTTP(d, takenUp)
 	if err != nil {
 		return errors.Join(err, attach.Disconnect(d.Status().Index))

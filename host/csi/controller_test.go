@@ -125,7 +125,6 @@ func TestController(t *testing.T) {
 			must(t, err)
 		}
 		process.Until(t, "a clean move in the log", func() bool { // the gateway notes a detach in the background
-			enter(t, up, id, "node-clean").Abort() // with TLS, a second connection signs off
 			must(t, enter(t, up, id, "node-clean").Close())
 			unpublish("node-clean")
 			return strings.Contains(up.Stderr.String(), "released after a clean detach")

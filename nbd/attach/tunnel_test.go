@@ -143,13 +143,6 @@ func TestTLS(t *testing.T) {
 	if n, err := second.Read(data[:1]); err == nil {
 		t.Errorf("%d bytes on a connection after Close", n)
 	}
-	last, err := d.Dial(t.Context()) // a detach signs off in this way
-	if err == nil {
-		err = last.Close()
-	}
-	if err != nil {
-		t.Error(err)
-	}
 }
 
 // parting notes that a client has disconnected in order.
