@@ -257,7 +257,7 @@ func (n *csiNode) cleanMove() {
 func (n *csiNode) sanity() {
 	n.Run("kill $(cat /tmp/csi.pid)")
 	n.until("the end of the driver", "! kill -0 $(cat /tmp/csi.pid) 2> /dev/null")
-	n.startNode(" --controller --insecure --api " + inGuest(n.server.API))
+	n.startNode(" --controller --registered-only --insecure --api " + inGuest(n.server.API))
 	for _, kind := range []string{"mount", "block"} {
 		n.Run(`csi-sanity --csi.endpoint unix:/run/csi.sock --csi.testvolumesize 67108864 \
 			--csi.testvolumeexpandsize 134217728 --csi.mountdir /run/sanity --csi.stagingdir /run/sanity-stage \

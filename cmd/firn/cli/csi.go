@@ -30,7 +30,6 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			cfg.RegisteredOnly = cfg.RegisteredOnly || cfg.Node && !cmd.Flag("registered-only").Changed
 			return csi.Run(cmd.Context(), clusterOf(r), cfg, log)
 		},
 	}
@@ -45,7 +44,7 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 		"use the keeper that 'firn csi keeper RUN-DIR --standalone' runs in another container")
 	cmd.Flags().StringVar(&cfg.NodeName, "node-name", "", "this node's name in Kubernetes")
 	cmd.Flags().Int64Var(&cfg.MaxVolumes, "max-volumes", 0, "volumes on this node; 0: automatic; -1: any")
-	cmd.Flags().BoolVar(&cfg.RegisteredOnly, "registered-only", false, "refuse unknown nodes (default with both roles)")
+	cmd.Flags().BoolVar(&cfg.RegisteredOnly, "registered-only", false, "refuse nodes that have not registered")
 	console.LogFlag(cmd, &level, "info")
 	machineFlags(cmd.Flags(), &cfg.Machine)
 	cmd.AddCommand(csiDeviceDaemon(r.Console))
