@@ -86,6 +86,14 @@ func debian(packages string) (string, error) {
 	return archive, os.Rename(archive+".new", archive)
 }
 
+// downloadModules gets the modules of what the tests build themselves, since they have no network.
+func downloadModules() error {
+	_, err := output("sh", "-ec", `go -C "$0" mod download
+		for file in go.mod go.sum; do git show "$1:$file" >"$2/$file"; done
+		go -C "$2" mod download`, programs, beforeKeeperPods, lab)
+	return err
+}
+
 // buildLab fills the lab's folder with what scripts/cluster needs.
 func buildLab() error {
 	for _, dir := range []string{"bin", "logs", "blobs", "tags", "root"} {
@@ -93,8 +101,8 @@ func buildLab() error {
 			return err
 		}
 	}
-	progress("building Kubernetes, the sidecars and Helm; the first time, that takes about 30 CPU minutes")
-	if _, err := output("go", "-C", programs, "mod", "download"); err != nil { // the tests have no network
+	progress("building Kubernetes, the sidecars and Helm; the first time, that may take half an hour")
+	if err := downloadModules(); err != nil {
 		return err
 	}
 	bin, err := buildPrograms("./kube", "tool")

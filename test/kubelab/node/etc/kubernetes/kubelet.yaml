@@ -9,6 +9,9 @@ clusterDNS: [10.77.0.1]
 clusterDomain: cluster.local
 runtimeRequestTimeout: 10m
 crashLoopBackOff: {maxContainerRestartPeriod: 20s}
+# In a guest, scanning these cgroups is much of what kubelet does, and their low weight starves the pods.
+cgroupsPerQOS: false
+enforceNodeAllocatable: []
 # For nodes that are containers, on whatever machine runs the tests.
 cgroupDriver: cgroupfs
 failCgroupV1: false
