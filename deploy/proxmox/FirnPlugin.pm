@@ -322,7 +322,7 @@ sub free_image {
     my ($class, $storeid, $scfg, $volname) = @_;
     my ($firn, $volume) = (Client->new($storeid, $scfg), volume($scfg, $volname));
     detach_all($firn, $volume);
-    $firn->run('volume', 'rm', $volume, '--yes');
+    $firn->run_unless(Client->NOT_FOUND, 'volume', 'rm', $volume, '--yes');
     return undef;
 }
 
@@ -410,6 +410,7 @@ sub volume_snapshot_needs_fsfreeze { return 1 }
 sub volume_snapshot_delete {
     my ($class, $scfg, $storeid, $volname, $snap) = @_;
     my ($firn, $snapshot) = (Client->new($storeid, $scfg), snapshot($scfg, $volname, $snap));
+    $firn->status(); # in another cluster, the snapshot would seem to be gone
     Device->new($firn, $snapshot)->detach();
     $firn->run('snapshot', 'rm', $snapshot, '--yes') if $firn->snapshot_id($snapshot);
     return undef;
@@ -418,9 +419,18 @@ sub volume_snapshot_delete {
 # Proxmox asks this for all disks before it stops the guest and rolls the first one back.
 sub volume_rollback_is_possible {
     my ($class, $scfg, $storeid, $volname, $snap) = @_;
-    my $snapshot = snapshot($scfg, $volname, $snap);
-    die "Firn has no snapshot $snapshot: see `firn snapshot ls`\n"
-        if !Client->new($storeid, $scfg)->snapshot_id($snapshot);
+    my ($firn, $snapshot) = (Client->new($storeid, $scfg), snapshot($scfg, $volname, $snap));
+    die "Firn has no snapshot $snapshot: see `firn snapshot ls`\n" if !$firn->snapshot_id($snapshot);
+    my $name = volume($scfg, $volname);
+    for my $quota (grep { !$_->{without_snapshots} } $firn->run('quota', 'ls')->@*) {
+        my $pattern = quotemeta($quota->{pattern}) =~ s/\\\*\z/.*/r;
+        next if $name !~ m/\A$pattern\z/i;
+        my $volume = $firn->run('volume', 'show', $name);
+        next if $volume->{reverting_to}; # it has that snapshot already
+        die "a rollback needs room for one more snapshot of $name, and the quota for"
+            . " '$quota->{pattern}' has none: remove snapshots, or raise it with `firn quota set`\n"
+            if $quota->{taken_bytes} + $volume->{size_bytes} * $volume->{replicas} > $quota->{limit_bytes};
+    }
     return 1;
 }
 

@@ -84,6 +84,12 @@ func pveSnapshots(s pveShell, prefix string) {
 	s.refused("pvecall volume_snapshot_delete "+disk+" '*'", "use letters")
 	s.refused("pvecall volume_rollback_is_possible "+disk+" daily-", "has no snapshot")
 	s.refused("firn snapshot ls --json " + prefix + "vm-110-disk-0 | grep ready")
+
+	s.ok("pvecall volume_snapshot " + disk + " last; firn quota set '" + prefix + "vm-110-*' 30M")
+	s.refused("pvecall volume_rollback_is_possible "+disk+" last", "firn quota set")
+	s.ok("firn quota set '" + prefix + "vm-110-*' 1G; pvecall volume_rollback_is_possible " + disk + " last")
+	// What is gone already can still leave a guest's configuration.
+	s.ok("pvecall vdisk_free " + disk + "; pvecall volume_snapshot_delete " + disk + " last; pvecall vdisk_free " + disk)
 }
 
 func pveTemplates(s pveShell, prefix string) {

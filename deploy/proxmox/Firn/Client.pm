@@ -61,6 +61,7 @@ sub fail {
     my ($self, $code, $text) = @_;
     my ($storeid, $env) = $self->@{qw(storeid env)};
     $text =~ s/; start `firn up`.*//; # advice for the command line
+    $text =~ s/\A--token-file/--password/;
     if ($env->{FIRN_API} && ($code == NO_ANSWER || $text =~ m/--api|--tls/)) {
         $text .= ". Check the storage's firn-api ($env->{FIRN_API}) and firn-ca,"
             . " and `firn health` on a server";
@@ -110,12 +111,12 @@ sub status {
     return $status;
 }
 
-# Returns the UUID of VOLUME@SNAPSHOT, or undef. The volume must exist.
+# Returns the UUID of VOLUME@SNAPSHOT, or undef.
 sub snapshot_id {
     my ($self, $snapshot) = @_;
     my ($volume, $name) = split(/\@/, $snapshot);
     my ($found) = grep { $_->{name} eq $name && $_->{state} ne 'removing' }
-        $self->run('snapshot', 'ls', $volume)->@*;
+        ($self->run_unless(NOT_FOUND, 'snapshot', 'ls', $volume) // [])->@*;
     return $found && $found->{id};
 }
 
