@@ -4,6 +4,7 @@ package guest
 
 import (
 	"strings"
+	"time"
 
 	"firn.io/firn/test/process"
 )
@@ -178,6 +179,8 @@ func (l *pveLab) migration(a, b pveNode) {
 	b.writes("after the gateway of both hosts has died")
 	b.handOver(m, a)
 	restart()
+	b.expectMachine(m, a) // its first choice is the gateway that is back, which no longer has the disk
+	b.stop(m)
 
 	a.ok("systemctl stop pvedaemon; rm /run/pvecall; systemctl kill -s KILL firn-proxmox@" + m.volume)
 	a.writes("without pvedaemon, and after a kill of the device's process")
@@ -249,22 +252,11 @@ func (l *pveLab) fencing(a, b pveNode) {
 	a.lost(m)
 }
 
-// hostAsServer makes a one of Firn's servers, so that its gateway is cut off together with it.
-func (l *pveLab) hostAsServer(a, b pveNode) {
-	a.ok("firn leave --yes; printf 'capacity: 2G\\nssd-size: 0\\n' > /etc/firn/up.yaml; systemctl start firn")
-	a.guest.until("the package's server", "firn health")
-	a.refused("pve vdisk_alloc tank 400 raw - 4096", "`firn join` here")
-	a.ok("firn join --timeout 3m " + l.run("firn invite"))
-	a.guest.until("the joined server", "firn volume ls")
-	m := a.create("400")
-	a.start(m)
-	b.expectMachine(m, a)
-	b.ok("firn attach ls", a.addr)
-	a.handOver(m, b)
-	a.expectMachine(m, b)
-	b.handOver(m, a)
-	l.cutOff(m, a, b)
-	b.stop(m)
+// pveNotJoined checks that a host keeps no disks on the single server that the package starts.
+func pveNotJoined(n pveNode) {
+	n.ok("firn leave --yes; printf 'capacity: 2G\\nssd-size: 0\\n' > /etc/firn/up.yaml; systemctl start firn")
+	n.guest.until("the package's server", "firn health")
+	n.refused("pve vdisk_alloc tank 400 raw - 4096", "`firn join` here")
 }
 
 // shutdown checks that a guest can write until it has stopped.
@@ -273,7 +265,13 @@ func (l *pveLab) shutdown(n pveNode) {
 	m := n.create("500")
 	n.ok("systemctl show -p After pve-guests", "firn-proxmox@"+m.volume)
 	n.ok("echo 'dd if=/writer oflag=direct conv=nocreat seek=100 of=/dev/firn/" + m.volume + "' > /last-words")
-	n.guest.powerOff()
+	n.guest.Start("systemctl poweroff") // powerOff would object to the I/O errors of fenced devices
+	select {
+	case <-n.guest.qemu.Ended():
+	case <-time.After(process.Patience):
+		n.t.Fatalf("the host does not end:\n%s", n.guest.Console(60))
+	}
+	l.shell(n.t).ok("firn snapshot create " + m.volume + "@off")
 	process.Run(n.t, "ip", "netns", "exec", l.name, "sh", "-ec",
-		`nbdcopy "nbd://127.0.0.1/$1" "$2/copy"; cmp -n 512 -i 51200:0 "$2/copy" "$2/writer"`, "-", m.volume, l.root)
+		`nbdcopy "nbd://127.0.0.1/$1@off" "$2/copy"; cmp -n 512 -i 51200:0 "$2/copy" "$2/writer"`, "-", m.volume, l.root)
 }
