@@ -273,5 +273,6 @@ func (l *pveLab) shutdown(n pveNode) {
 	}
 	l.shell(n.t).ok("firn snapshot create " + m.volume + "@off")
 	process.Run(n.t, "ip", "netns", "exec", l.name, "sh", "-ec",
-		`nbdcopy "nbd://127.0.0.1/$1@off" "$2/copy"; cmp -n 512 -i 51200:0 "$2/copy" "$2/writer"`, "-", m.volume, l.root)
+		`nbdcopy "nbd://127.0.0.1/$1@off" "$2/copy"; cmp -n 512 -i 51200:0 "$2/copy" "$2/writer"`,
+		"-", m.volume, l.root)
 }

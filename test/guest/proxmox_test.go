@@ -89,7 +89,8 @@ func pveSnapshots(s pveShell, prefix string) {
 	s.refused("pvecall volume_rollback_is_possible "+disk+" last", "firn quota set")
 	s.ok("firn quota set '" + prefix + "vm-110-*' 1G; pvecall volume_rollback_is_possible " + disk + " last")
 	// What is gone already can still leave a guest's configuration.
-	s.ok("pvecall vdisk_free " + disk + "; pvecall volume_snapshot_delete " + disk + " last; pvecall vdisk_free " + disk)
+	s.ok("pvecall vdisk_free " + disk)
+	s.ok("pvecall volume_snapshot_delete " + disk + " last; pvecall vdisk_free " + disk)
 }
 
 func pveTemplates(s pveShell, prefix string) {
