@@ -423,21 +423,34 @@ func (a *deviceAttachment) open(ctx context.Context) (d *attach.Device, takenUp 
 		return nil, false, err
 	}
 	a.setEncryption(Encryption{Encrypted: a.options.Key.Encrypt, Locked: a.options.Key.Encrypt})
-	ctx, cancel := context.WithTimeout(ctx, max(a.options.Wait, daemon.StartTime))
+	a.cfg.Machine, a.cfg.Incarnation = machine(), uint64(time.Now().UnixNano())
+	err = retryUnavailable(ctx, a.options.Wait, func(ctx context.Context) (err error) {
+		d, err = attach.Attach(ctx, a.cfg)
+		return err
+	})
+	return d, false, err
+}
+
+// retryUnavailable repeats try while its error is of the kind Unavailable, for up to wait. If the deadline cuts the
+// last attempt short, the error is that of the one before, which has the gateway's reason.
+func retryUnavailable(ctx context.Context, wait time.Duration, try func(context.Context) error) (why error) {
+	ctx, cancel := context.WithTimeout(ctx, max(wait, daemon.StartTime))
 	defer cancel()
 	start := time.Now()
-	a.cfg.Machine, a.cfg.Incarnation = machine(), uint64(start.UnixNano())
-	waitErr := daemon.AwaitReady(ctx, func(ctx context.Context) error {
-		d, err = attach.Attach(ctx, a.cfg)
-		if err != nil && (block.KindOf(err) != block.Unavailable || time.Since(start) > a.options.Wait) {
+	deadline, _ := ctx.Deadline() // a socket may notice it before ctx does
+	if daemon.AwaitReady(ctx, func(ctx context.Context) error {
+		err := try(ctx)
+		if why == nil || time.Now().Before(deadline) {
+			why = err
+		}
+		if err != nil && (block.KindOf(err) != block.Unavailable || time.Since(start) > wait) {
 			cancel() // waiting does not help any more
 		}
 		return err
-	})
-	if err == nil && waitErr != nil {
-		err = waitErr
+	}) == nil {
+		return nil
 	}
-	return d, false, err
+	return why
 }
 
 // setEncryption changes the state of a device that has no state file yet.

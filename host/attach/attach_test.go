@@ -1,6 +1,8 @@
 package attach
 
 import (
+	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -9,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
@@ -125,4 +129,21 @@ func TestLooksDoNotKeep(t *testing.T) {
 	}
 	over.Store(true)
 	looks.Wait()
+}
+
+func TestWaitKeepsTheRefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		refusal := block.Errorf(block.Unavailable, "another host has the volume")
+		err := retryUnavailable(t.Context(), time.Minute, func(ctx context.Context) error {
+			select {
+			case <-time.After(7 * time.Second):
+				return refusal
+			case <-ctx.Done():
+				return os.ErrDeadlineExceeded
+			}
+		})
+		if !errors.Is(err, refusal) {
+			t.Errorf("got %v, want %v", err, refusal)
+		}
+	})
 }
