@@ -23,9 +23,9 @@ func TestMistakes(t *testing.T) {
 		ns.claim(claim{name: "misspelled", class: "misspelled"})
 		ns.claim(claim{name: "no-store", class: "no-store"})
 		ns.claim(claim{name: "many", mode: "ReadWriteMany"})
-		advises(t, ns.awaitEvent("misspelled", "failed to provision"), "replicas")
-		advises(t, ns.awaitEvent("no-store", "failed to provision"), "firn store")
-		advises(t, ns.awaitEvent("many", "failed to provision"), "shared")
+		advises(t, ns.awaitEvent("misspelled", "InvalidArgument"), "replicas")
+		advises(t, ns.awaitEvent("no-store", "InvalidArgument"), "firn store")
+		advises(t, ns.awaitEvent("many", "InvalidArgument"), "shared")
 	})
 
 	t.Run("NoNBD", func(t *testing.T) {
