@@ -20,7 +20,9 @@ var others = map[string]string{
 	"--auto-compaction-mode": "etcd", "--auto-compaction-retention": "etcd", "--bump-revision": "etcdutl",
 	"--initial-cluster-state": "etcd",
 	"--initial-cluster":       "etcd", "--quota-backend-bytes": "etcd", "--volumes": "docker-compose",
-	"--raw": "virtnbdbackup", "--force-new-cluster": "etcd",
+	"--raw": "virtnbdbackup", "--force-new-cluster": "etcd", "--reset-then-reuse-values": "helm",
+	"--firn-replicas": "pvesm", "--firn-prefix": "pvesm", "--firn-api": "pvesm", "--firn-ca": "pvesm",
+	"--firn-cluster": "pvesm", "--password": "pvesm",
 }
 
 // TestCommandsInDocs checks that each `firn` command on a page exists and has the flags shown, and
