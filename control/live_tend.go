@@ -139,7 +139,7 @@ func (s *Server) unpin(ctx context.Context, u meta.Unpin) error {
 	defer cancel()
 	store, err := s.stores.Open(ctx, u.Source.Store)
 	if errors.Is(err, block.NotFound) {
-		s.log.Warn("a store was removed that may have the pin of a live restore", "store", u.Source.Store,
+		s.log.Warn("a store was removed that may have the pin of a live restore or a standby", "store", u.Source.Store,
 			"remedy", "`firn backup prune` names it")
 		err = nil
 	} else if err == nil {

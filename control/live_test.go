@@ -223,7 +223,7 @@ func TestLiveRestoreWithSnapshots(t *testing.T) {
 		l.ok(early, err)
 		l.ok(nil, meta.RemoveSnapshot(g.life, g.store, v.ID, early.ID))
 		b.staysPinned()
-		if _, err := meta.RemoveBackupStore(g.life, g.store, "far", 0); !errors.Is(err, block.Busy) {
+		if _, err := meta.RemoveBackupStore(g.life, g.store, "far", 0, nil); !errors.Is(err, block.Busy) {
 			l.Error("the store of a clone's data is removed:", err)
 		}
 		l.ok(g.startJob(api.JobFlatten, "c"))
@@ -324,11 +324,59 @@ func TestLiveRestoreInTheTrash(t *testing.T) {
 	}
 }
 
+// The store is removed before the gateway has looked for pins that are due.
+func TestStoreRemovalTakesDuePinsAlong(t *testing.T) {
+	for _, away := range []bool{false, true} {
+		inLab(t, func(l *lab) {
+			b, g := withBackup(l, liveBytes)
+			g.kill()
+			g = l.startGateway("gw2") // does not tend live restores
+			id := block.VolumeID(block.NewUUID())
+			l.ok(nil, b.store.Pin(g.life, b.m, backup.Holder{Volume: id}))
+			l.ok(g.catalog.CreateVolume(g.life, meta.NewVolume{ID: id, Name: "v", SizeBytes: liveBytes,
+				Source: &meta.SourceMeta{Store: "far", Volume: b.m.Volume, Backup: block.VolumeID(b.m.ID),
+					SizeBytes: liveBytes}}))
+			trash := trashAPI{Server: g.Server}
+			l.ok(trash.Remove(g.life, &api.TrashRequest{Name: "v"}))
+			l.ok(trash.Empty(g.life, &api.EmptyTrashRequest{}))
+			l.until("the pin to be due", func() bool {
+				due, err := meta.ListUnpins(g.life, g.store)
+				return err == nil && len(due) == 1
+			})
+			if away {
+				l.ok(nil, os.RemoveAll(b.dir))
+			}
+			l.ok(storeAPI{Server: g.Server}.RemoveStore(g.life, &api.StoreRequest{Name: "far"}))
+			if !away && b.pins() != 0 {
+				l.Error("the backup stays pinned for good")
+			}
+		})
+	}
+}
+
+func TestDeletedStandbyLeavesNoPin(t *testing.T) {
+	for _, promoted := range []bool{false, true} {
+		inLab(t, func(l *lab) {
+			b, g := withBackup(l, liveBytes)
+			id := block.VolumeID(block.NewUUID())
+			l.ok(nil, b.store.Pin(g.life, b.m, backup.Holder{Volume: id}))
+			l.ok(g.catalog.CreateVolume(g.life, meta.NewVolume{ID: id, Name: "v", SizeBytes: liveBytes,
+				Site: &meta.SiteMeta{Store: "far", Family: b.m.Volume, Standby: !promoted, Pinned: b.m.Volume}}))
+			trash := trashAPI{Server: g.Server}
+			l.ok(nil, os.Rename(b.dir, b.dir+".away"))
+			l.ok(trash.Remove(g.life, &api.TrashRequest{Name: "v"}))
+			l.ok(nil, os.Rename(b.dir+".away", b.dir))
+			l.ok(trash.Empty(g.life, &api.EmptyTrashRequest{}))
+			b.awaitRelease(g)
+		})
+	}
+}
+
 func TestLiveRestoreWithARestoredCatalog(t *testing.T) {
 	t.Run("that lacks volume and store", func(t *testing.T) {
 		inLab(t, func(l *lab) {
 			b, g := withBackup(l, liveBytes)
-			l.ok(meta.RemoveBackupStore(g.life, g.store, "far", 0))
+			l.ok(meta.RemoveBackupStore(g.life, g.store, "far", 0, nil))
 			old := l.mem.Backup()
 			b.addStore()
 			b.paused(g)

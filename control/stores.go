@@ -160,7 +160,18 @@ func (a storeAPI) ProbeStore(ctx context.Context, r *api.ProbeStoreRequest) (*ap
 
 // RemoveStore implements api.StoresServer.
 func (a storeAPI) RemoveStore(ctx context.Context, r *api.StoreRequest) (*api.NamedStore, error) {
-	b, err := meta.RemoveBackupStore(ctx, a.store, r.Name, 0)
+	b, err := meta.RemoveBackupStore(ctx, a.store, r.Name, 0, func(due []meta.Unpin) {
+		limit := unpinTime
+		if end, ok := ctx.Deadline(); ok {
+			limit = min(limit, time.Until(end)/2)
+		}
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		// An operator may give up a store that is gone.
+		if err := tryTogether(due, func(u meta.Unpin) error { return a.unpin(ctx, u) }); err != nil {
+			a.log.Warn("cannot unpin a backup in a store that is being removed", "store", r.Name, "err", err)
+		}
+	})
 	return presentStore(b), err
 }
 
@@ -204,7 +215,7 @@ func (s *Server) dropTemporaryStores(ctx context.Context, seen []meta.BackupStor
 		if !b.Temporary {
 			continue
 		}
-		if _, err := meta.RemoveBackupStore(ctx, s.store, b.Name, b.Revision); err == nil {
+		if _, err := meta.RemoveBackupStore(ctx, s.store, b.Name, b.Revision, nil); err == nil {
 			s.log.Info("removed a temporary store and its keys", "store", b.Name)
 		} else if !errors.Is(err, block.Busy) && !errors.Is(err, block.NotFound) {
 			s.log.Debug("a temporary store stays", "store", b.Name, "err", err)

@@ -197,16 +197,18 @@ func BackupStoreUsers(ctx context.Context, s Store, name string) (all []string, 
 }
 
 // RemoveBackupStore forgets a store. It fails with Busy while the store is used or, unless at is 0, if the store has
-// another revision.
-func RemoveBackupStore(ctx context.Context, s Store, name string, at Revision) (b BackupStore, err error) {
+// another revision. Its keys go with it, so unpin gets a last chance to remove the pins that are due. If unpin is nil,
+// they count as a use.
+func RemoveBackupStore(ctx context.Context, s Store, name string, at Revision,
+	unpin func([]Unpin)) (b BackupStore, err error) {
 	err = attempt(ctx, "remove the store", func() (_ bool, err error) {
 		var kv KV
 		if b, kv, err = readBackupStore(ctx, s, name); err != nil {
 			return false, err
 		}
 		users, err := BackupStoreUsers(ctx, s, name)
-		if err == nil && at != 0 { // an operator may give up a store that is gone
-			err = checkUnpinned(ctx, s, name)
+		if err == nil && len(users) == 0 { // in this order: a user that ends leaves an Unpin
+			err = settlePins(ctx, s, name, unpin)
 		}
 		switch {
 		case err != nil:

@@ -198,7 +198,7 @@ func RemoveVolume(ctx context.Context, s Store, g Guard, id block.VolumeID) erro
 		}
 		done, _, err := guarded(ctx, s, "remove the volume", g, Txn{
 			If: append(g.Conds(), Unchanged(kv), Unchanged(grants)),
-			Then: append(v.unpin(), Delete(kv.Key), Delete(ReservationsKey(id)), Delete(SnapshotsKey(id)),
+			Then: append(v.lastUnpin(), Delete(kv.Key), Delete(ReservationsKey(id)), Delete(SnapshotsKey(id)),
 				Delete(BackupsKey(id)), Delete(FilesKey(id)), Delete(BackupPolicyKey(id)), Delete(SitesKey(id))),
 			Else: []Op{Read(ElectionKey)},
 		})

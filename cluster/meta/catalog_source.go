@@ -85,13 +85,19 @@ func liveRestoresFrom(ctx context.Context, s Store, store string) (users []strin
 	return users, err
 }
 
-// checkUnpinned returns an error of kind Busy while pins are to be removed from a store.
-func checkUnpinned(ctx context.Context, s Store, store string) error {
-	all, err := ListUnpins(ctx, s)
-	if slices.ContainsFunc(all, func(u Unpin) bool { return u.Source.Store == store }) {
-		return block.Errorf(block.Busy, "store %q still has the pin of a live restore", store)
+// settlePins passes the pins that are to be removed from a store to unpin. If that is nil, they are an error of kind
+// Busy.
+func settlePins(ctx context.Context, s Store, store string, unpin func([]Unpin)) error {
+	due, err := ListUnpins(ctx, s)
+	due = slices.DeleteFunc(due, func(u Unpin) bool { return u.Source.Store != store })
+	switch {
+	case err != nil || len(due) == 0:
+		return err
+	case unpin == nil:
+		return block.Errorf(block.Busy, "store %q still has the pin of a live restore or a standby", store)
 	}
-	return err
+	unpin(due)
+	return nil
 }
 
 // UnpinsPrefix, followed by a volume's id, holds an Unpin.
@@ -110,6 +116,15 @@ func (v *VolumeMeta) unpin() []Op {
 		return nil
 	}
 	return []Op{Put(UnpinsPrefix+v.ID.String(), encode(Unpin{V: Format, Volume: v.ID, Source: *v.Source}), 0)}
+}
+
+// lastUnpin is unpin for the transaction that removes v. A standby still has its pin if the store was away when it
+// was promoted or moved to the trash.
+func (v VolumeMeta) lastUnpin() []Op {
+	if v.Source == nil && v.Site != nil && !v.Site.Pinned.IsZero() {
+		v.Source = &SourceMeta{Store: v.Site.Store, Volume: v.Site.Pinned}
+	}
+	return v.unpin()
 }
 
 // ReleaseSource replaces a volume's Source by an Unpin, unless the volume or one of its snapshots still needs it.

@@ -244,7 +244,7 @@ func TestRefusals(t *testing.T) {
 		}
 		w.must(g.set("backup=locked"))
 		for _, name := range []string{"far", "locked"} {
-			if _, err := meta.RemoveBackupStore(w.Context(), w.catalog, name, 0); !errors.Is(err, block.Busy) {
+			if _, err := meta.RemoveBackupStore(w.Context(), w.catalog, name, 0, nil); !errors.Is(err, block.Busy) {
 				w.Errorf("removing %s: %v", name, err)
 			}
 		}

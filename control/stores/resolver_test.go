@@ -46,7 +46,7 @@ func TestOpenStoreFollowsItsKeys(t *testing.T) {
 	replace := func(url string) {
 		next := b
 		next.URL, next.Secrets.AccessKey = url, "NEWKEY"
-		ok(meta.RemoveBackupStore(ctx, r.catalog, "far", 0))
+		ok(meta.RemoveBackupStore(ctx, r.catalog, "far", 0, nil))
 		ok(nil, meta.AddBackupStore(ctx, r.catalog, next))
 	}
 	replace("s3://other?endpoint=" + server.URL)
