@@ -237,7 +237,8 @@ func BeginSnapshots(ctx context.Context, s Store, all []Begin) (out []Begun, err
 		if err := claimAll(ctx, s, &t, out); err != nil {
 			return false, err
 		}
-		r, err := s.Txn(ctx, t)
+		// A caller that gives up now must still learn of the entries, to remove them. The store limits the wait.
+		r, err := s.Txn(context.WithoutCancel(ctx), t)
 		return r.Succeeded, err
 	})
 	return out, err

@@ -1,6 +1,8 @@
 package meta_test
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -102,4 +104,35 @@ func TestSnapshots(t *testing.T) {
 	}
 	_, _, err = meta.FindSnapshot(ctx, f.s, "vm1@monday")
 	f.want(err, block.NotFound, "no snapshot")
+}
+
+// canceledInFlight is a store whose caller gives up while a transaction commits.
+type canceledInFlight struct {
+	meta.Store
+	cancel func()
+}
+
+func (s canceledInFlight) Txn(ctx context.Context, t meta.Txn) (meta.TxnResult, error) {
+	r, err := s.Store.Txn(ctx, t)
+	s.cancel()
+	return r, cmp.Or(err, ctx.Err())
+}
+
+// Only its owner can remove an entry that is being taken, for as long as it has the volume.
+func TestCanceledCallerLearnsOfItsSnapshot(t *testing.T) {
+	f := newFixture(t, 1)
+	r := f.registration(1, 1)
+	r.Node.Level = feature.Snapshots.GroupLevel()
+	_, err := meta.RegisterNode(ctx, f.s, r, f.lease(time.Hour))
+	f.ok(err)
+	v := f.ready("vm1")
+	_, err = meta.AcquireOwner(ctx, f.s, v.ID, owner("g1", 7), f.lease(time.Hour))
+	f.ok(err)
+	call, cancel := context.WithCancel(ctx)
+	defer cancel()
+	begun, err := meta.BeginSnapshots(call, canceledInFlight{f.s, cancel},
+		[]meta.Begin{{Volume: v.ID, By: 7, Now: 1, Want: meta.Snapshot{ID: f.id(), Name: "monday"}}})
+	if err != nil || call.Err() == nil || begun[0].Volume.Generation != 2 {
+		t.Fatalf("%+v, %v", begun, err)
+	}
 }
