@@ -128,7 +128,10 @@ func (e *Etcd) embedded() bool {
 // true, it compacts and defragments the database and clears the alarm. The callback defragment must call
 // the server directly, since the client's Defragment does not work with an embedded etcd. The result shrunk
 // is true if the database was rewritten to a new file.
-func (e *Etcd) FreeUpSpace(ctx context.Context, defragment func() error) (shrunk bool, err error) {
+//
+// Unless force is set, it defragments only if half of the database is free. Etcd counts pages as in use while an
+// older read is open, so it may take a second call to see what the first one has freed.
+func (e *Etcd) FreeUpSpace(ctx context.Context, force bool, defragment func() error) (shrunk bool, err error) {
 	u, err := e.Usage(ctx)
 	if err != nil || !u.Alarm() {
 		return false, err
@@ -146,7 +149,7 @@ func (e *Etcd) FreeUpSpace(ctx context.Context, defragment func() error) (shrunk
 		return false, e.fail(ctx, err, "ask etcd for its state")
 	}
 	// Defragmenting copies what is in use, and blocks all requests meanwhile.
-	if s.DbSizeInUse <= s.DbSize/2 {
+	if force || s.DbSizeInUse <= s.DbSize/2 {
 		if err := defragment(); err != nil {
 			return false, block.Wrap(block.Unavailable, err, "defragment the embedded etcd")
 		}

@@ -134,7 +134,7 @@ func Start(cfg Config) (*Server, error) {
 		select {
 		case <-etcd.Server.ReadyNotify():
 			room := &etcdSpaceGuard{etcd: e, dir: dir, disk: disk}
-			room.poll(life) // reserve space at once: `firn up` writes to etcd while it starts
+			room.poll(life, true) // reserve space at once: `firn up` writes to etcd while it starts
 			close(e.ready)
 			room.keep(life)
 		case <-life.Done():

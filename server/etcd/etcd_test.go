@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -71,6 +72,8 @@ func TestEtcdThatIsFull(t *testing.T) {
 				}
 				return
 			}
+			// The quota counts only commits. A file far beyond it is mapped anew, which waits for open reads.
+			e.etcd.Server.Backend().ForceCommit()
 		}
 		t.Fatal("etcd never used up its quota")
 	}
@@ -85,6 +88,19 @@ func TestEtcdThatIsFull(t *testing.T) {
 	fill(e)
 	if err := daemon.AwaitReady(ctx, func(context.Context) error { return put(e) }); err != nil {
 		t.Error(err)
+	}
+
+	// An open read hides what the compaction frees.
+	e.end()
+	e.running.Wait()
+	fill(e)
+	db := e.etcd.Server.Backend()
+	endRead := sync.OnceFunc(db.ConcurrentReadTx().RUnlock)
+	defer endRead()
+	guard := etcdSpaceGuard{etcd: e}
+	_, err := e.store.FreeUpSpace(ctx, guard.overQuota(), func() error { endRead(); return db.Defrag() })
+	if err := errors.Join(err, put(e)); err != nil {
+		t.Errorf("beside a read: %v", err)
 	}
 }
 

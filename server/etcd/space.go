@@ -86,21 +86,22 @@ func (r *etcdSpaceGuard) keep(ctx context.Context) {
 	for {
 		select {
 		case <-tick.C:
-			r.poll(ctx)
+			r.poll(ctx, false)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (r *etcdSpaceGuard) poll(ctx context.Context) {
+// poll makes room and reserves space once. An etcd that is starting and refuses writes cannot wait for the next poll.
+func (r *etcdSpaceGuard) poll(ctx context.Context, starting bool) {
 	var shrunk bool
 	var err error
 	s := r.etcd.etcd.Server
 	if u := (meta.Usage{Bytes: s.Backend().Size(), QuotaBytes: s.Cfg.QuotaBackendBytes}); u.Alarm() ||
 		len(s.Alarms()) > 0 {
 		err = whileMember(func() (err error) {
-			shrunk, err = r.etcd.store.FreeUpSpace(ctx, s.Backend().Defrag)
+			shrunk, err = r.etcd.store.FreeUpSpace(ctx, starting && r.overQuota(), s.Backend().Defrag)
 			return err
 		})
 	}
@@ -128,6 +129,17 @@ func (r *etcdSpaceGuard) poll(ctx context.Context) {
 			"folder", r.dir, "err", err)
 	}
 	r.full = err != nil
+}
+
+// overQuota reports whether this member has raised the alarm that stops all writes.
+func (r *etcdSpaceGuard) overQuota() bool {
+	s := r.etcd.etcd.Server
+	for _, a := range s.Alarms() {
+		if a.MemberID == uint64(s.MemberID()) && a.Alarm.String() == meta.AlarmNoSpace {
+			return true
+		}
+	}
+	return false
 }
 
 func claim(disk vfs.FS, name string, flags vfs.Flags, size int64) error {
