@@ -32,6 +32,8 @@ type shelf struct {
 	// late, if set, makes each Put wait until late is closed, but only after it has stored the
 	// object.
 	late chan struct{}
+	// slowList, if set, makes each List wait until slowList is closed, after it has read the names.
+	slowList chan struct{}
 	// unsure makes each Put fail after the object has been stored.
 	unsure bool
 	// lose, if set, makes Reads fail: one for each value sent to lose, and all once lose is closed.
@@ -72,6 +74,13 @@ func (s *shelf) count() (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.objects)
+}
+
+// counter returns the value of one of the shelf's counters.
+func (s *shelf) counter(n *int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return *n
 }
 
 func (s *shelf) String() string { return "shelf" }
@@ -276,15 +285,15 @@ func TestColdByOrder(t *testing.T) {
 			}
 		}
 	}
-	if s.reads > 8*3 {
-		t.Errorf("%d reads of the store for 8 chunks on 3 nodes", s.reads)
+	reads := s.counter(&s.reads)
+	if reads > 8*3 {
+		t.Errorf("%d reads of the store for 8 chunks on 3 nodes", reads)
 	}
-	reads := s.reads
 	for b := range block.Index(16) { // their neighbours were read before
 		a.read(1, 5, 16+b, 1)
 	}
-	if s.reads != reads {
-		t.Errorf("%d reads of the store for blocks of a frame that was just read", s.reads-reads)
+	if more := s.counter(&s.reads) - reads; more != 0 {
+		t.Errorf("%d reads of the store for blocks of a frame that was just read", more)
 	}
 	a.write(5, 10, pattern(99, 1))
 	want := pattern(5, 200)

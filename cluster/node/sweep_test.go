@@ -30,6 +30,9 @@ func (s *shelf) List(_ context.Context, folder, after string, max int) (names []
 			}
 		}
 	})
+	if s.slowList != nil {
+		<-s.slowList
+	}
 	return names, err
 }
 
@@ -196,6 +199,33 @@ func TestSweepBesideAnUpload(t *testing.T) {
 	l.eventually("it is cold", func() bool { return c.allCold(v.ID) && l.live() == 0 })
 	if got := a.read(1, 0, 0, 100); !bytes.Equal(got, pattern(1, 100)) {
 		t.Error("the data read wrong")
+	}
+}
+
+// An object that is committed after a sweep's listing is neither missing nor worth a download.
+func TestSweepReadsNoNewObject(t *testing.T) {
+	t.Parallel()
+	s := newShelf()
+	s.slowList = make(chan struct{})
+	answer := sync.OnceFunc(func() { close(s.slowList) })
+	defer answer()
+	l := newColdLab(t, 1, func(int) *shelf { return s })
+	v := l.volume("demo", 32<<20)
+	c := newClient(l)
+	a := c.attach(v, 1)
+	offload := func() {
+		for ch := range block.Chunk(8) {
+			a.write(ch, 0, pattern(int(ch), 100))
+		}
+		c.orderID++
+		l.eventually("it is cold", func() bool { return c.allCold(v.ID) && l.live() == 0 })
+	}
+	offload()
+	l.eventually("a sweep has listed the store", func() bool { return s.counter(&s.lists) > 0 })
+	offload()
+	answer()
+	if found := c.check(v.Groups()); found.Missing != 0 || s.counter(&s.reads) != 0 {
+		t.Errorf("after %d reads of the store, the check finds %+v", s.counter(&s.reads), found)
 	}
 }
 

@@ -260,21 +260,29 @@ func (w *groupSweep) leads() bool {
 
 // list reads the names of the next part.
 func (w *groupSweep) list() {
+	w.listPart(func(names []string) {
+		w.names, w.last = names, len(names) < sweepNames
+		w.found.Listed += uint64(len(names))
+		w.compare()
+	})
+}
+
+// listPart passes the sorted names of the current part to done. If the store fails, it ends the sweep instead.
+func (w *groupSweep) listPart(done func(names []string)) {
 	t := w.sweeper.tier
+	var names []string
 	var err error
 	t.loop.Do(loop.Cold, func() {
 		ctx, cancel := context.WithTimeout(t.ctx, sweepTimeout)
 		defer cancel()
-		w.names, err = t.cfg.Store.List(ctx, dirOf(w.rep.Key().Group), w.after, sweepNames)
+		names, err = t.cfg.Store.List(ctx, dirOf(w.rep.Key().Group), w.after, sweepNames)
 	}, func() {
 		if err != nil {
 			w.end(err)
 			return
 		}
-		slices.Sort(w.names) // match needs sorted names, and not every server sorts them
-		w.last = len(w.names) < sweepNames
-		w.found.Listed += uint64(len(w.names))
-		w.compare()
+		slices.Sort(names) // not every server sorts them
+		done(names)
 	})
 }
 
@@ -379,7 +387,7 @@ func (w *groupSweep) foreign(name string) {
 func (w *groupSweep) delete(orphans []string) {
 	t := w.sweeper.tier
 	if len(orphans) == 0 {
-		w.checkMissing()
+		w.relist()
 		return
 	}
 	some := orphans[:min(len(orphans), sweepDeletes)]
@@ -428,8 +436,24 @@ func (w *groupSweep) delete(orphans []string) {
 	})
 }
 
-// checkMissing examines the next object that a record names but the listing lacks. It may be lost. It may
-// also be newer than the listing, or unused and already deleted.
+// relist drops from w.missing the objects that were only newer than the listing. Examining them would
+// download each one, with a request for every frame.
+func (w *groupSweep) relist() {
+	if len(w.missing) == 0 {
+		w.next()
+		return
+	}
+	w.listPart(func(names []string) {
+		w.missing = slices.DeleteFunc(w.missing, func(o index.Named) bool {
+			_, listed := slices.BinarySearch(names, o.Name)
+			return listed
+		})
+		w.checkMissing()
+	})
+}
+
+// checkMissing examines the next object that a record names but the listing lacks. It may be lost, or unused
+// and already deleted.
 func (w *groupSweep) checkMissing() {
 	if len(w.missing) == 0 || !w.leads() {
 		w.next()
