@@ -75,6 +75,10 @@ func (l *limiter) lift() {
 // wait returns when a request that moves n bytes may begin, when its client has hung up, or when ctx has ended.
 func (l *limiter) wait(ctx context.Context, n int64) {
 	arrived, held, left := time.Now(), block.HoldOf(ctx), hangup.Of(ctx)
+	if *held >= maxHold {
+		l.take(n) // it goes ahead with or without its tokens
+		return
+	}
 	latest := arrived.Add(maxHold - *held)
 	defer func() { *held += time.Since(arrived) }()
 	select {

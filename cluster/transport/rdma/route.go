@@ -70,9 +70,11 @@ func (r *route) awaitRetry(ctx context.Context) error {
 	r.mu.Lock()
 	left := r.retryAt.Sub(r.times.now())
 	r.mu.Unlock()
-	select {
-	case <-time.After(left):
-	case <-ctx.Done():
+	if left > 0 {
+		select {
+		case <-time.After(left):
+		case <-ctx.Done():
+		}
 	}
 	return context.Cause(ctx)
 }
