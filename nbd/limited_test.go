@@ -68,7 +68,10 @@ func TestTimeInTheSocketCountsAsHeld(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			nc, ended := pipe(nbd.NewServer(limitedBy(func(ctx context.Context, _ blocktest.Op) {
-				<-time.After(hold - *block.HoldOf(ctx))
+				// In a bubble, concurrent timers that are already due crash the race detector (Go issue 78156).
+				if left := hold - *block.HoldOf(ctx); left > 0 {
+					<-time.After(left)
+				}
 			}), nbd.Options{Workers: c.workers}))
 			r := rawOn(t, nc, rawFlags)
 			r.enter("vol", false)

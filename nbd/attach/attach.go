@@ -46,8 +46,15 @@ const (
 	// longer than any server takes for a request, because nothing fences a request that the kernel
 	// repeats on another connection.
 	requestTimeSeveral = 30 * time.Second
-	// infoTime limits the first query to a server: is it there, and does it have the export?
+	// infoTime limits each step of a query to a server: is it there, and does it have the export?
 	infoTime = 2 * time.Second
+	// tlsTime limits the TLS handshake between those steps. The server is known to be there by then, and a
+	// machine that is short of CPU must still be able to connect.
+	tlsTime = 8 * time.Second
+	// Before a device leaves a server for its silence, that gets recheckTime once more, plus recheckFactor times
+	// as long as another server has just taken.
+	recheckTime   = 100 * time.Millisecond
+	recheckFactor = 4
 	// enterTime limits how long it takes to open an export. It is long because a gateway that takes over a volume
 	// first waits until the previous gateway's lease has certainly expired.
 	enterTime = 15 * time.Second
@@ -138,7 +145,7 @@ type Config struct {
 	// do not overlap, and must not block.
 	Changed func(Status)
 
-	// slack is added to infoTime and hastenTime. Only tests set it.
+	// slack is added to the short time limits. Only tests set it.
 	slack time.Duration
 }
 

@@ -405,47 +405,6 @@ func (d *Device) vacant(backend string) error {
 	return nil
 }
 
-// info queries the export by name. If the name is unknown, or now belongs to another volume, info falls
-// back to the UUID, which survives a rename. Device.enter then uses the name or the UUID, whichever
-// worked. A refusal by policy also counts as an unknown name, because a server that checks access by name
-// may refuse the volume's old name.
-func (d *Device) info(ctx context.Context, addr string) (client.Export, error) {
-	pass, err := d.cfg.Turns.take(ctx, addr)
-	if err != nil {
-		return client.Export{}, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, infoTime+d.cfg.slack)
-	defer cancel()
-	o := d.options(addr, 0)
-	export, err := client.Query(ctx, addr, o, func() { pass(nil) })
-	pass(errors.Join(err, ctx.Err()))
-	d.mu.Lock()
-	backend, byID := d.status.Backend, d.byID
-	d.mu.Unlock()
-	if _, notUUID := block.ParseUUID(backend); notUUID != nil {
-		return export, err
-	}
-	unknown := refusedAs(err, wire.RepErrUnknown) || refusedAs(err, wire.RepErrPolicy)
-	if !unknown && (err != nil || backendOf(export, d.cfg) == backend) {
-		return export, err
-	}
-	o.Export = backend
-	if byID {
-		o.Export = d.cfg.Export
-	}
-	found, foundErr := client.Query(ctx, addr, o, func() {})
-	if foundErr != nil || backendOf(found, d.cfg) != backend {
-		return export, err
-	}
-	d.mu.Lock()
-	d.byID = !byID
-	d.mu.Unlock()
-	if !byID {
-		d.cfg.Log.Warn("the volume was renamed; using its UUID", "volume", d.cfg.Export, "uuid", backend)
-	}
-	return found, nil
-}
-
 // export returns the name by which the servers are asked for the export.
 func (d *Device) export() string {
 	d.mu.Lock()
@@ -587,7 +546,10 @@ func (d *Device) check(ctx context.Context, f finding) {
 		case d.stopping <- s:
 		default:
 		}
-	case now.Sub(d.answered) > stuckTime && d.otherResponds(ctx, s.Gateway):
+	case now.Sub(d.answered) > stuckTime && d.onlyOthersRespond(ctx, s.Gateway):
+		if d.Status().Incarnation != s.Incarnation {
+			break // the connections were replaced during the queries
+		}
 		d.cfg.Log.Warn("the gateway does not answer; connecting to another one", "gateway", s.Gateway, "err", f.err)
 		d.demote(s.Gateway)
 		d.shutAll()
@@ -595,17 +557,6 @@ func (d *Device) check(ctx context.Context, f finding) {
 		return
 	}
 	d.answered = now
-}
-
-func (d *Device) otherResponds(ctx context.Context, not string) bool {
-	for _, addr := range d.cfg.Servers() {
-		if addr != not {
-			if _, err := d.info(ctx, addr); err == nil {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // demote makes the next attempt begin with a gateway other than addr.

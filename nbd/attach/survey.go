@@ -156,18 +156,11 @@ func askGroup(ctx context.Context, all, due []surveyQuery) {
 // askBatch queries exports on one connection, and fills in their findings. It stops at the first query that fails.
 // It returns only errors that concern the whole server.
 func askBatch(ctx context.Context, batch []surveyQuery) error {
-	d, server := batch[0].d, batch[0].server
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	limit := infoTime + d.cfg.slack
-	timeout := time.AfterFunc(limit, cancel)
-	defer timeout.Stop()
 	reached := false
-	err := client.QueryMany(ctx, server, d.options(server, 0), func(info func(string) (client.Export, error)) error {
+	err := batch[0].d.query(ctx, batch[0].server, func(info infoFunc) error {
 		reached = true
 		for i := range batch {
 			q := &batch[i]
-			timeout.Reset(limit)
 			export, err := info(q.d.export())
 			if q.unknown = err != nil || backendOf(export, q.d.cfg) != q.d.Status().Backend; err != nil {
 				return err

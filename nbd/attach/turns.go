@@ -12,7 +12,7 @@ import (
 const maxTurns = 4
 
 // Turns limits how many devices query one server at a time. Each device queries the server before it connects.
-// If hundreds did so at once, as after a server restart, their handshakes would take longer than infoTime or
+// If hundreds did so at once, as after a server restart, their handshakes would take longer than tlsTime or
 // exceed the server's limit. Every later attempt would then fail in the same way.
 //
 // A device's turn ends before it sends the export's name, so an unresponsive export does not delay queries for
@@ -43,7 +43,7 @@ func (t *Turns) take(ctx context.Context, addr string) (pass func(error), err er
 	select {
 	case l.turns <- struct{}{}:
 	case <-silent:
-		return nil, block.Errorf(block.Unavailable, "it has not answered another device within %v", infoTime)
+		return nil, block.Errorf(block.Unavailable, "it has not answered another device in time")
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

@@ -258,7 +258,7 @@ func InfoReached(ctx context.Context, addr, name string, config *tls.Config, rea
 
 // Query is InfoReached with the Export, TLS and Token of o.
 func Query(ctx context.Context, addr string, o Options, reached func()) (e Export, err error) {
-	err = QueryMany(ctx, addr, o, func(info func(string) (Export, error)) (err error) {
+	err = QueryOver(ctx, addr, o, nil, func(info func(string) (Export, error)) (err error) {
 		reached()
 		e, err = info(o.Export)
 		return err
@@ -266,16 +266,18 @@ func Query(ctx context.Context, addr string, o Options, reached func()) (e Expor
 	return e, err
 }
 
-// QueryMany connects with the TLS and Token of o, and then calls ask, which may query several exports with info.
-// Servers limit the number of queries on one connection.
-func QueryMany(ctx context.Context, addr string, o Options, ask func(info func(string) (Export, error)) error) error {
+// QueryOver connects with the TLS and Token of o, and then calls ask, which may query several exports with info.
+// Servers limit the number of queries on one connection. below is as in EnterOver, and is called when the server has
+// agreed to TLS.
+func QueryOver(ctx context.Context, addr string, o Options, below func(net.Conn) net.Conn,
+	ask func(info func(string) (Export, error)) error) error {
 	nc, err := dial(ctx, addr)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
-	c := &Conn{nc: nc, r: bufio.NewReader(nc)}
+	c := &Conn{nc: nc, r: bufio.NewReader(nc), below: below}
 	if err := c.begin(ctx, o); err != nil {
 		return err
 	}
