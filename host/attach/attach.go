@@ -221,6 +221,8 @@ func (a *deviceAttachment) foreground(ctx context.Context, ready func(View) erro
 	err := a.files.make()
 	if err == nil {
 		armor(a.log)
+		ctx, stop := a.withDetachCause(ctx)
+		defer stop()
 		err = a.keep(ctx, func(v View) error { return tell(outcomeOf(v, nil)) })
 	}
 	if err != nil && !told {
@@ -268,7 +270,7 @@ func (a *deviceAttachment) finish(ctx context.Context, err error) error {
 	return a.files.disconnect()
 }
 
-// errDetach is the cause with which the keeper cancels a device's context in order to disconnect the device.
+// errDetach is the cause with which a device's context is canceled in order to disconnect the device.
 var errDetach = errors.New("the volume is being detached")
 
 // run does the main work of deviceAttachment.keep: it opens the device and keeps it connected. The

@@ -1,6 +1,7 @@
 package attach
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"syscall"
@@ -65,6 +66,11 @@ func Detach(dir, named string, force bool) (v View, done bool, err error) {
 		}
 	}
 	files := attachFiles{dir, v.Export}
+	if v.TLS && !v.DeviceDaemon && !force {
+		if intent, err := files.detachIntent().lock(); err == nil { // or else another command is detaching it too
+			defer intent.Close()
+		}
+	}
 	// End the process first. Otherwise it would replace the connections that end.
 	if err := files.letGo(true); err != nil {
 		return v, true, err
@@ -73,6 +79,24 @@ func Detach(dir, named string, force bool) (v View, done bool, err error) {
 		return v, true, err
 	}
 	return v, true, nil
+}
+
+// detachIntent is locked while Detach ends a process that carries its device's TLS. That process then disconnects the
+// device itself, since the kernel's last request must still reach the gateway. Unlike a file or a signal, the lock
+// cannot outlast a killed command. No volume's name has a plus sign.
+func (f attachFiles) detachIntent() attachFiles { return attachFiles{f.dir, f.name + "+detach"} }
+
+// withDetachCause returns a context that ends with ctx, and has the cause errDetach if detachIntent is locked then.
+func (a *deviceAttachment) withDetachCause(ctx context.Context) (_ context.Context, stop func() bool) {
+	out, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	return out, context.AfterFunc(ctx, func() {
+		if a.view().TLS {
+			if meant, _ := a.files.detachIntent().kept(); meant { // after an error, Detach disconnects the device
+				cancel(errDetach)
+			}
+		}
+		cancel(context.Cause(ctx))
+	})
 }
 
 func errInUse(v View, why string) error {

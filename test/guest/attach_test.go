@@ -308,7 +308,7 @@ func securedServer(t testing.TB, g *Guest, args ...string) *process.Role {
 // secured attaches a device whose server requires TLS, so that the process that keeps the device carries the
 // data. Both that process and the server are killed.
 func secured(t *testing.T, g *Guest) {
-	server := securedServer(t, g, "--volume", "tls=256M")
+	server := securedServer(t, g, "--volume", "tls=256M", "--log-level", "info")
 	if out, exit := g.Try("firn attach tls --gateway " + inGuest(server.NBD)); exit == 0 ||
 		!strings.Contains(out, "TLS") {
 		t.Errorf("in the clear: exit %d, %s", exit, out)
@@ -320,7 +320,7 @@ func secured(t *testing.T, g *Guest) {
 	j := g.fio("tls", "/mnt/f", mib(scale(8, 48)), "")
 	j.awaitIO()
 	server.Kill()
-	server.Again()
+	server = server.Again()
 	g.Run(fmt.Sprint("kill -9 ", g.theAttached().PID))
 	if out, exit := g.Try("firn attach tls"); exit != 2 || !strings.Contains(out, "--tls-ca") {
 		t.Errorf("a takeover without TLS: exit %d, %s", exit, out)
@@ -332,6 +332,16 @@ func secured(t *testing.T, g *Guest) {
 	j.again()
 	process.Measured(t, "TLS, server killed and restarted, then the process: longest write %.2f s", longest.Seconds())
 	g.Run("umount /mnt; e2fsck -fn /dev/firn/tls >/dev/null 2>&1; firn detach tls")
+
+	// A stop of the process leaves the device. A detach reaches the server, unless a busy guest takes too long.
+	g.Run(attach + " --exclusive")
+	g.Run(fmt.Sprint("kill ", g.theAttached().PID))
+	g.until("the end of the process", `firn attach ls --json | grep '"kept": *false'`)
+	process.Until(t, "a clean detach", func() bool {
+		g.Run(attach + " --exclusive; dd if=/dev/firn/tls of=/dev/null count=1 iflag=direct; firn detach tls")
+		server.Command("volume", "release", "tls", "--yes")
+		return strings.Contains(server.Stderr.String(), "released after a clean detach")
+	})
 }
 
 // copy puts a text file of the host into the guest.

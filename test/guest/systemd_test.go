@@ -161,6 +161,10 @@ func TestReboot(t *testing.T) {
 	if a := g.theAttached(); a.Device != before.Device {
 		t.Errorf("before the kill %+v, after it %+v", before, a)
 	}
+	// The unit does not undo a detach by hand.
+	g.Run("systemctl stop srv-db.mount; firn detach db")
+	g.until("the end of the unit", "[ $(systemctl show -P ActiveState firn-attach@db.service) = inactive ]")
+	g.Run("systemctl start srv-db.mount")
 	// When the unit starts, it takes over a device that was attached by hand.
 	g.Run("systemctl stop srv-db.mount firn-attach@db.service; firn attach db --gateway " + inGuest(server.NBD))
 	byHand := g.theAttached()
