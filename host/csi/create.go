@@ -71,7 +71,11 @@ func (c *controllerService) plan(ctx context.Context, r *csi.CreateVolumeRequest
 			p.from.blockSize, p.req.BlockSize)
 	}
 	if text, ok := parameters[policyKey]; ok {
-		if p.policy, err = parsePolicy(text); err == nil {
+		if p.policy, err = parsePolicy(text); err != nil {
+			return p, err
+		}
+		// A refusal here is final, and Kubernetes would forget a volume that an earlier call has made.
+		if _, err = c.show(ctx, p.req.Name); errors.Is(err, block.NotFound) {
 			err = c.setPolicy(ctx, p.policy)
 		}
 	}

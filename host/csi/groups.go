@@ -132,7 +132,24 @@ func (c *controllerService) namedGroup(ctx context.Context, id string, members [
 		err = block.Errorf(block.Invalid,
 			"group snapshot %s has members that the request does not list: see `firn snapshot ls`", id)
 	}
-	return g, err
+	if err != nil {
+		return nil, err
+	}
+	// Lists leave out what the driver may not see, such as a volume that was renamed. Only a lookup tells that from
+	// a member that is gone.
+	for _, member := range members {
+		if slices.ContainsFunc(g.Snapshots, func(s *csi.Snapshot) bool { return s.SnapshotId == member }) {
+			continue
+		}
+		v, s, err := c.findSnapshot(ctx, member)
+		if err != nil && !errors.Is(err, block.NotFound) {
+			return nil, err
+		}
+		if s.GetName() == id && isGroup(id) {
+			g.Snapshots = append(g.Snapshots, presentSnapshot(v.Id, s))
+		}
+	}
+	return presentGroup(id, g.Snapshots), nil
 }
 
 // GetVolumeGroupSnapshot implements csi.GroupControllerServer.

@@ -103,6 +103,9 @@ func TestGroupSnapshots(t *testing.T) {
 		return err
 	}
 	wantKind(t, remove(members[0]), block.Invalid, "does not list")
+	up.Command("volume", "rename", "pvc-renamed", "out-of-sight")
+	wantKind(t, remove(members...), block.Denied, "lacks the role")
+	up.Command("volume", "rename", "out-of-sight", "pvc-renamed")
 	must(t, get())
 	up.Command("snapshot", "rm", "pvc-table@"+g.GroupSnapshotId)
 	wantKind(t, get(), block.Invalid, "only 1 of these 2")

@@ -46,6 +46,8 @@ func TestBackupPolicy(t *testing.T) {
 	}
 	_, err = c.CreateVolume(ctx, claim("pvc-1", nil)) // what a controller leaves that is killed halfway
 	must(t, err)
+	_, err = c.CreateVolume(ctx, claim("pvc-1", class("near")))
+	wantKind(t, err, block.Unavailable, "firn access grant NAME backup near.store")
 	created, err := c.CreateVolume(ctx, hourly)
 	must(t, err)
 	process.Until(t, "the first backup", func() bool {
