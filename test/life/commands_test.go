@@ -13,7 +13,6 @@ import (
 var exceptions = map[string]string{
 	"attach ...":     "needs a device of the kernel; see test/guest",
 	"backup mount":   "needs devices of the kernel, and reads as `backup serve` does; see test/e2e",
-	"csi":            "a server for Kubernetes, which needs devices of the kernel; see host/csi and test/guest",
 	"fs ...":         "needs XFS and the kernel's NFS server, and the model cannot know their bytes; see test/guest",
 	"gateway":        "`firn up` runs the same code; see test/e2e and test/sim",
 	"node":           "`firn up` runs the same code; see test/e2e and test/sim",

@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 // operations is the table. A new feature joins with an entry in one of its parts.
 var operations = slices.Concat(volumeOperations, snapshotOperations, backupOperations, clusterOperations,
 	iscsiOperations, accessOperations, quotaOperations, keyOperations, storeOperations, liveOperations,
-	standbyOperations, notifyOperations)
+	standbyOperations, notifyOperations, csiOperations)
 
 // theme is a set of features.
 type theme uint
@@ -54,7 +54,8 @@ const (
 	etcd
 	teams  // principals, grants and quotas
 	sites  // a second cluster, and all that gateways do with a store
-	always = ^(teams | sites)
+	claims // calls of Kubernetes to the CSI controller
+	always = ^(teams | sites | claims)
 )
 
 // climate is what a run is mostly about. A run that drew from everything alike would rarely get deep into anything.
@@ -68,11 +69,11 @@ type climate struct {
 	encrypted bool
 }
 
-const firstWithSites = 9000
+const firstWithClaims, firstWithSites = 8000, 9000
 
 // climateOf takes the themes from the last digit of a seed. Seeds that end with 5 to 9 have races.
 // Those that end with 500 to 999 have teams. With 1, 3, 6 or 8 as the hundreds, the stores are encrypted.
-// Those that end with 9000 to 9499 have two sites.
+// Those that end with 8000 to 8499 have claims, and 9000 to 9499 two sites.
 func climateOf(seed uint64) climate {
 	c := []climate{
 		{themes: volumes, steps: 70, nodes: 4, cache: "16M"},
@@ -88,6 +89,8 @@ func climateOf(seed uint64) climate {
 	} else if seed%10000 >= firstWithSites {
 		// On full disks, the work of gateways waits for ever.
 		c.themes, c.steps, c.nodes = c.themes&^full|sites, 80, 1
+	} else if seed%10000 >= firstWithClaims {
+		c.themes |= claims
 	}
 	if *stepCount > 0 {
 		c.steps = *stepCount
@@ -198,7 +201,8 @@ func TestSeeds(t *testing.T) {
 		seeds = append(seeds, first+i)
 	}
 	for i := range uint64(*freshCount / 3) {
-		seeds = append(seeds, first/10000*10000+firstWithSites+(first+i)%500)
+		base := first/10000*10000 + (first+i)%500
+		seeds = append(seeds, base+firstWithClaims, base+firstWithSites)
 	}
 	p := examine(t, process.Firn)
 	each(t, seeds, func(t *testing.T, seed uint64, idle func()) {

@@ -121,7 +121,7 @@ func (v *volume) snapshot(name string) *snapshot {
 
 // passing reports whether Firn takes and removes such a snapshot by itself.
 func (s *snapshot) passing() bool {
-	return slices.ContainsFunc([]string{"backup-", "hourly-", "template-", "recovered-"},
+	return slices.ContainsFunc([]string{"backup-", "hourly-", "template-", "recovered-", "for-pvc-"},
 		func(prefix string) bool { return strings.HasPrefix(s.name, prefix) })
 }
 

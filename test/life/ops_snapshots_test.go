@@ -79,7 +79,6 @@ func abandon(v *volume) *step {
 var snapshotOperations = []operation{
 	{name: "snapshot create", weight: 10, theme: volumes | cold | etcd, then: "(write), volume clone, (connect)",
 		plan: func(w *world, d dice) *step {
-			roomy := func(v *volume) bool { return len(v.snapshots) < maxSnapshots }
 			v := w.volume(d, roomy)
 			if v == nil {
 				return nil

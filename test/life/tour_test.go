@@ -29,7 +29,19 @@ var tour = []string{
 
 func TestTourOfTwoSites(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, examine(t, process.Firn), firstWithSites+1, false)
+	takeTour(t, firstWithSites+1, tour)
+}
+
+// TestTourOfClaims makes each call of Kubernetes, on cold data.
+func TestTourOfClaims(t *testing.T) {
+	t.Parallel()
+	takeTour(t, firstWithClaims+2, []string{"csi (group snapshot)", "(write)", "tier now", "csi (restore)",
+		"volume rename", "csi (delete group snapshot)", "csi (clone)", "csi (delete)", "csi (create)", "csi (snapshot)",
+		"csi (expand)", "csi (delete snapshot)", "trash empty"})
+}
+
+func takeTour(t *testing.T, seed uint64, tour []string) {
+	w := newWorld(t, examine(t, process.Firn), seed, false)
 	w.climate.steps = 0
 	w.try(w.live, func() {
 		for i, name := range tour {
@@ -42,12 +54,22 @@ func TestTourOfTwoSites(t *testing.T) {
 			if s == nil {
 				w.fail(stuck, "%s finds nothing to do", name)
 			}
-			if w.alone(s); s.subject != nil {
+			if strings.HasPrefix(name, "csi ") { // Kubernetes repeats a call until it succeeds
+				w.await(falseRefusal, func() string {
+					o := w.perform(s)
+					w.judge(o)
+					return summary(o.Result)
+				})
+			} else {
+				w.alone(s)
+			}
+			if s.subject != nil {
 				w.focus = s.subject.id
 			}
 		}
 	}, w.end)
 	if len(w.violations) > 0 {
-		t.Error(strings.Join(w.history, "\n"))
+		v := w.violations[0]
+		t.Errorf("step %d: %s: %s\n\n%s", v.step, v.kind, v.text, strings.Join(w.history, "\n"))
 	}
 }

@@ -197,6 +197,8 @@ type command struct {
 	stdout, stderr process.Output
 	stopAPI        func()
 	begun          time.Time
+	// answer is set for a CSI driver. It returns the outcome of its call, once the driver has ended.
+	answer func() process.Result
 }
 
 func (c *command) running() bool {
@@ -230,8 +232,15 @@ func (w *world) launch(g *gate, args []string) *command {
 	c.cmd.Env = []string{"FIRN_API=" + rpc, "FIRN_TIMEOUT=" + patience.String(), "HOME=" + w.dir, "TZ=UTC",
 		"FIRN_RUN_DIR=" + w.dir, "AWS_ACCESS_KEY_ID=" + key, "AWS_SECRET_ACCESS_KEY=" + secretKey}
 	c.cmd.Env = append(c.cmd.Env, w.keySetting("FIRN_STORE_KEY")...)
+	endpoint := "unix://" + filepath.Join(w.dir, key)
+	if args[0] == "csi" {
+		c.cmd.Args = []string{w.program.path, "csi", "--controller", "--endpoint", endpoint, "--gateway", w.server.NBD}
+	}
 	c.Group, err = process.Start(c.cmd)
 	w.must(err)
+	if args[0] == "csi" {
+		w.callDriver(c, endpoint, args[1], args[2])
+	}
 	w.t.Cleanup(func() {
 		c.kill()
 		g.open(true)
@@ -268,6 +277,9 @@ func (w *world) wait(c *command) process.Result {
 	w.judgeSecrecy(r.Stdout + r.Stderr)
 	if strings.Contains(r.Stderr, "unknown flag") || strings.Contains(r.Stderr, "unknown command") {
 		w.fail(falseRefusal, "%s: %s", c.cmd.Args[1:], r.Stderr)
+	}
+	if c.answer != nil && r.Exit <= 0 {
+		return c.answer()
 	}
 	return r
 }
