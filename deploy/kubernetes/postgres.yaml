@@ -28,6 +28,8 @@ spec:
           env:
             - {name: POSTGRES_PASSWORD, value: change-me}
             - {name: PGDATA, value: /data/postgres}
+          readinessProbe:
+            tcpSocket: {port: 5432}
           resources:
             requests: {cpu: 250m, memory: 256Mi}
           volumeMounts:

@@ -259,6 +259,21 @@ func pveNotJoined(n pveNode) {
 	n.refused("pve vdisk_alloc tank 400 raw - 4096", "`firn join` here")
 }
 
+// hostAsServer joins the server that pveNotJoined has left on a. The gateway of a is then cut off together with it.
+func (l *pveLab) hostAsServer(a, b pveNode) {
+	a.ok("firn join --timeout 3m " + l.run("firn invite"))
+	a.guest.until("the joined server", "firn volume ls")
+	m := a.create("400")
+	a.start(m)
+	b.expectMachine(m, a)
+	b.ok("firn attach ls", a.addr)
+	a.handOver(m, b)
+	a.expectMachine(m, b)
+	b.handOver(m, a)
+	l.cutOff(m, a, b)
+	b.stop(m)
+}
+
 // shutdown checks that a guest can write until it has stopped.
 func (l *pveLab) shutdown(n pveNode) {
 	n.ok("systemctl start pve-guests")

@@ -37,7 +37,10 @@ func TestProxmox(t *testing.T) {
 		t.Run("devices-9", func(t *testing.T) { pveDevices(b.in(t), a.in(t), "9") })
 		t.Run("token", func(t *testing.T) { l.deviceByToken(b.in(t)) })
 		t.Run("devices-8", func(t *testing.T) { pveDevices(a.in(t), b.in(t), "8") })
-		t.Run("not-joined", func(t *testing.T) { pveNotJoined(a.in(t)) })
+		t.Run("server", func(t *testing.T) {
+			pveNotJoined(a.in(t))
+			l.hostAsServer(a.in(t), b.in(t))
+		})
 		t.Run("shutdown", func(t *testing.T) { l.shutdown(b.in(t)) })
 	})
 }

@@ -48,6 +48,29 @@ DriverInfo:
     nodeExpansion: true, volumeLimits: true}
 `
 
+// The tests repeat the deletionPolicy of a VolumeGroupSnapshotClass among its parameters. The driver refuses it
+// there, where it would have no effect, so dropPolicyParameter makes the API server remove it.
+const dropPolicyParameter = `
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicy
+metadata: {name: external}
+spec:
+  reinvocationPolicy: Never
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [groupsnapshot.storage.k8s.io], apiVersions: ["*"], operations: [CREATE],
+         resources: [volumegroupsnapshotclasses]}
+  matchConditions: [{name: has-it, expression: 'object.?parameters.?deletionPolicy.hasValue()'}]
+  mutations:
+    - patchType: JSONPatch
+      jsonPatch: {expression: '[JSONPatch{op: "remove", path: "/parameters/deletionPolicy"}]'}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingAdmissionPolicyBinding
+metadata: {name: external}
+spec: {policyName: external}
+`
+
 // TestExternalStorage runs Kubernetes' own tests for storage drivers. The variable FOCUS replaces the selection
 // with a regular expression; each further line of it is another lane.
 func TestExternalStorage(t *testing.T) {
@@ -56,6 +79,7 @@ func TestExternalStorage(t *testing.T) {
 	standard(t)
 	apply(t, `{apiVersion: storage.k8s.io/v1, kind: VolumeAttributesClass, metadata: {name: external},
 		driverName: csi.firn.io, parameters: {iops: "5000"}}`)
+	apply(t, dropPolicyParameter)
 	// Some tests ignore NodeSelectors.
 	kubectl(t, "cordon", "-l", "lab/kind=container")
 	t.Cleanup(func() {
@@ -73,9 +97,9 @@ func TestExternalStorage(t *testing.T) {
 	running, reports := make([]*process.Process, len(lanes)), make([]string, len(lanes))
 	for i, lane := range lanes {
 		reports[i] = t.TempDir() + "/report.json"
-		// Disruptive tests need SSH to the nodes.
+		// The program also has tests of nodes and networks. Disruptive tests need SSH to the nodes.
 		running[i] = process.Launch(t, storage, "-storage.testdriver", yamlFile(t, externalDriver),
-			"-ginkgo.focus", strings.Join(lane, "|"), "-ginkgo.skip", `\[Disruptive\]`,
+			"-ginkgo.focus", "External Storage.*("+strings.Join(lane, "|")+")", "-ginkgo.skip", `\[Disruptive\]`,
 			"-ginkgo.no-color", "-ginkgo.json-report", reports[i])
 	}
 	total := 0
@@ -95,8 +119,10 @@ func addExternalImages(t *testing.T, storage string) {
 	agnhost := program(t, "./agnhost")
 	for image := range strings.FieldsSeq(process.Run(t, storage, "-list-images")) {
 		switch name, _, _ := strings.Cut(path.Base(image), ":"); name {
-		case "busybox", "glibc-dns-testing", "nginx", "pause":
+		case "busybox", "nginx", "pause":
 			aliasImage(t, image, busybox)
+		case "glibc-dns-testing": // needs GNU's dd
+			aliasImage(t, image, driverImage(t, process.Firn))
 		case "agnhost":
 			if err := addScratchImage(image, `"Entrypoint": ["/agnhost"], "Cmd": ["pause"]`, `cp "$0" .
 				install -D '`+lab+`/root/usr/bin/busybox' bin/busybox; chroot . /bin/busybox --install -s /bin`,
@@ -129,6 +155,8 @@ func passedSpecs(t *testing.T, file string) (passed int) {
 		switch {
 		case s.State != "passed" && s.State != "skipped":
 			t.Errorf("%s: %s: %s", s.State, name, s.Failure.Message)
+		case s.State == "skipped" && s.Failure.Message != "":
+			t.Logf("skipped itself: %s: %s", name, s.Failure.Message)
 		case s.State == "passed" && s.LeafNodeType == "It":
 			t.Logf("passed in %.0f s: %s", s.RunTime/1e9, name)
 			passed++

@@ -383,6 +383,9 @@ func s3(r *report) {
 // complaint matches a line that the test itself printed.
 var complaint = regexp.MustCompile(`^ +[a-z0-9_]+\.go:\d+: `)
 
+// crash matches the first lines that Go's runtime prints when it ends a process.
+var crash = regexp.MustCompile(`(?m)^(panic|fatal error|SIG[A-Z]+|ThreadSanitizer): .*(\n.*){0,30}`)
+
 // said returns the first complaint of a failed test and the end of its output. Long logs of the
 // programs that the test started may come between the two.
 func said(out []byte) string {
@@ -398,6 +401,22 @@ func said(out []byte) string {
 		return strings.Join(lines[at:], "\n")
 	}
 	return strings.Join(lines[at:at+first], "\n") + "\n...\n" + tail(out, last)
+}
+
+// reasons returns what the failed test or package with this key has said. If a package fails by itself, the reason
+// may be in the output of a test that never ended. A crash comes first, since the summary repeats only the first lines.
+func reasons(outputs map[string]*bytes.Buffer, key string, isPackage bool) (text string) {
+	for _, name := range slices.Sorted(maps.Keys(outputs)) {
+		if name != key && !(isPackage && strings.HasPrefix(name, key)) {
+			continue
+		}
+		out := outputs[name].Bytes()
+		if cause := crash.Find(out); cause != nil {
+			text = fmt.Sprintf("crash in %s: %s\n...\n%s", name, cause, text)
+		}
+		text += said(out) + "\n"
+	}
+	return text
 }
 
 func tail(out []byte, lines int) string {
@@ -605,14 +624,7 @@ func goTest(r *report, args ...string) {
 				continue
 			}
 			failedTests[e.Package+e.ImportPath] = true
-			text := ""
-			for _, name := range slices.Sorted(maps.Keys(outputs)) {
-				// If a package fails by itself, the reason may be in the output of a test that never ended.
-				if name == key || e.Test == "" && strings.HasPrefix(name, key) {
-					text += said(outputs[name].Bytes()) + "\n"
-				}
-			}
-			r.fail("%s (%.1f s)\n%s", key, e.Elapsed, text)
+			r.fail("%s (%.1f s)\n%s", key, e.Elapsed, reasons(outputs, key, e.Test == ""))
 		}
 	}
 	err = cmd.Wait()
