@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"io"
 	"math"
@@ -153,24 +154,46 @@ func (f *dirBucket) Put(ctx context.Context, name string, p []byte) error {
 	file := path.Join(f.dir, name)
 	_, err := within(ctx, f, func() (struct{}, error) {
 		f.conceal()
-		err := vfs.WriteFileAtomic(f.fs, file, p)
+		err := f.write(file, p)
 		if err != nil && block.KindOf(err) == block.NotFound {
 			if err = f.exists(); err == nil {
 				err = f.fs.MkdirAll(path.Dir(file))
 			}
 			if err == nil {
-				err = vfs.WriteFileAtomic(f.fs, file, p)
+				err = f.write(file, p)
 			}
-		}
-		if err == nil {
-			err = f.verify(file, p)
-		}
-		if err != nil {
-			f.fs.Remove(file + vfs.TempSuffix) // Free the temporary file's space. If this fails, Delete retries.
 		}
 		return struct{}{}, err
 	})
 	return err
+}
+
+// spareSuffix ends the random name of a temporary file whose usual name was taken. No object's name has a tilde.
+const spareSuffix = "~" + vfs.TempSuffix
+
+// write stores p in a temporary file of its own, verifies that, and renames it. Another process may be writing the same
+// file, and so may an earlier call that has timed out. Only the first writer gets the name that Delete finds.
+func (f *dirBucket) write(file string, p []byte) error {
+	temp := file + vfs.TempSuffix
+	w, err := f.fs.Open(temp, vfs.Create|vfs.Exclusive, vfs.ClassOther)
+	if errors.Is(err, block.Exists) {
+		temp = path.Join(path.Dir(file), rand.Text()+spareSuffix)
+		w, err = f.fs.Open(temp, vfs.Create|vfs.Exclusive, vfs.ClassOther)
+	}
+	if err != nil {
+		return err
+	}
+	if err = vfs.WriteAndClose(w, p); err == nil {
+		err = f.verify(temp, p)
+	}
+	if err == nil {
+		err = f.fs.Rename(temp, file)
+	}
+	if err != nil {
+		f.fs.Remove(temp) // only to free its space
+		return err
+	}
+	return f.fs.SyncDir(path.Dir(file))
 }
 
 // verify compares a file with the data written. It bypasses the page cache where the system allows that.
@@ -268,6 +291,7 @@ func (f *dirBucket) list(ctx context.Context, under, after string, max int, unfi
 			}
 			return nil, err
 		}
+		names = slices.DeleteFunc(names, func(name string) bool { return strings.HasSuffix(name, spareSuffix) })
 		for i, name := range names {
 			names[i] = strings.TrimSuffix(name, vfs.TempSuffix)
 		}

@@ -223,25 +223,31 @@ func Lock(fs FS, dir string) (io.Closer, error) {
 const TempSuffix = ".tmp"
 
 // WriteFileAtomic durably replaces the content of a file with p. After a crash or an error the file
-// has either its old or its new content.
+// has either its old or its new content. The file must have one writer at a time.
 func WriteFileAtomic(fs FS, name string, p []byte) error {
 	temp := name + TempSuffix
 	f, err := fs.Open(temp, Create|Truncate, ClassOther)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(p, 0)
-	if err == nil {
-		err = f.Sync()
-	}
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
+	err = WriteAndClose(f, p)
 	if err == nil {
 		err = fs.Rename(temp, name)
 	}
 	if err == nil {
 		err = fs.SyncDir(path.Dir(name))
+	}
+	return err
+}
+
+// WriteAndClose durably writes p to an empty file. It closes the file even after an error.
+func WriteAndClose(f File, p []byte) error {
+	_, err := f.WriteAt(p, 0)
+	if err == nil {
+		err = f.Sync()
+	}
+	if cerr := f.Close(); err == nil {
+		err = cerr
 	}
 	return err
 }
