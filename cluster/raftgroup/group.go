@@ -44,6 +44,7 @@ type Group struct {
 	// awayUntil is the tick at which the current leadership transfer times out.
 	awayUntil uint64
 	handover  handover
+	round     paceRound
 	// awaitUntil is the tick at which AwaitsLeader ends.
 	awaitUntil uint64
 	// requestedFor is the tick at which this follower last asked for leadership, or 0.

@@ -435,7 +435,7 @@ func (g *Group) stepOf(o MemberTask) (TaskState, *Change) {
 	case o.GivenUp:
 		return TaskVoid, nil
 	case voting == 0 && added == len(o.Add) && gone == 0:
-		if !g.caughtUp(o.Add) {
+		if !g.caughtUp(o.Add) || !g.keepsPace(o) {
 			return TaskOpen, nil
 		}
 		return TaskOpen, &Change{Kind: Replace, Base: g.conf.Index, Members: o.Add, Remove: o.Remove}
@@ -468,4 +468,30 @@ func (g *Group) caughtUp(learners []Member) bool {
 		}
 	}
 	return caught == len(learners)
+}
+
+// paceTicks is how long a learner may take to get where the member that it replaces was. It must be longer than the
+// interval between calls of Pursue, and shorter than the time for which a full log waits for a member (L7).
+const paceTicks = 20
+
+// paceRound asks the learners of a conf to reach an index by a tick.
+type paceRound struct{ conf, index, until uint64 }
+
+// keepsPace reports whether the learners of an order are at most paceTicks behind the members that they replace. It
+// may begin a round for a later call. A count of entries cannot tell: large ones take so long that the log drops them
+// first, and the new voter would need another copy. A lost member makes no progress, so repairs do not wait.
+func (g *Group) keepsPace(o MemberTask) bool {
+	learned, replaced := g.lastIndex(), uint64(0)
+	for _, p := range g.Progress() {
+		switch {
+		case slices.Contains(replicasOf(o.Add), p.Member.Replica):
+			learned = min(learned, p.Match)
+		case slices.Contains(o.Remove, p.Member.Replica):
+			replaced = max(replaced, min(p.Match, g.commit))
+		}
+	}
+	if g.round.conf != g.conf.Index || g.round.until < g.host.ticks {
+		g.round = paceRound{conf: g.conf.Index, index: replaced, until: g.host.ticks + paceTicks}
+	}
+	return learned >= g.round.index
 }
