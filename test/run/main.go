@@ -134,12 +134,15 @@ func (r *report) output(cmd *exec.Cmd) ([]byte, error) {
 
 func (r *report) pass() { r.passed++ }
 
+// summaryLines is how many lines of each failure are repeated at the end.
+const summaryLines = 10
+
 func (r *report) fail(format string, args ...any) {
 	r.failed++
 	text := fmt.Sprintf("FAIL "+format+"\n", args...)
 	fmt.Print(text)
-	lines := strings.SplitN(text, "\n", 4)
-	r.failures = append(r.failures, strings.Join(lines[:min(3, len(lines)-1)], "\n"))
+	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(line string) bool { return strings.TrimSpace(line) == "" })
+	r.failures = append(r.failures, strings.Join(lines[:min(summaryLines, len(lines))], "\n"))
 }
 
 var (
