@@ -168,18 +168,23 @@ func (f *dirBucket) Put(ctx context.Context, name string, p []byte) error {
 	return err
 }
 
-// spareSuffix ends the random name of a temporary file whose usual name was taken. No object's name has a tilde.
-const spareSuffix = "~" + vfs.TempSuffix
+// tempMark precedes the random part in the name of a temporary file. No object's name contains it.
+const tempMark = "~"
+
+// objectOf returns the name that a file in a folder has, or gets when it is finished.
+func objectOf(file string) string {
+	if name, temporary := strings.CutSuffix(file, vfs.TempSuffix); temporary {
+		name, _, _ = strings.Cut(name, tempMark) // older builds have no random part
+		return cmp.Or(name, file)
+	}
+	return file
+}
 
 // write stores p in a temporary file of its own, verifies that, and renames it. Another process may be writing the same
-// file, and so may an earlier call that has timed out. Only the first writer gets the name that Delete finds.
+// file, and so may an earlier call that has timed out.
 func (f *dirBucket) write(file string, p []byte) error {
-	temp := file + vfs.TempSuffix
+	temp := file + tempMark + rand.Text() + vfs.TempSuffix
 	w, err := f.fs.Open(temp, vfs.Create|vfs.Exclusive, vfs.ClassOther)
-	if errors.Is(err, block.Exists) {
-		temp = path.Join(path.Dir(file), rand.Text()+spareSuffix)
-		w, err = f.fs.Open(temp, vfs.Create|vfs.Exclusive, vfs.ClassOther)
-	}
 	if err != nil {
 		return err
 	}
@@ -190,7 +195,7 @@ func (f *dirBucket) write(file string, p []byte) error {
 		err = f.fs.Rename(temp, file)
 	}
 	if err != nil {
-		f.fs.Remove(temp) // only to free its space
+		f.fs.Remove(temp) // if this fails, Next lists the name and Delete retries
 		return err
 	}
 	return f.fs.SyncDir(path.Dir(file))
@@ -244,20 +249,36 @@ func (f *dirBucket) Get(ctx context.Context, name string, off, n int64) ([]byte,
 func (f *dirBucket) Delete(ctx context.Context, name string) error {
 	file := path.Join(f.dir, name)
 	_, err := within(ctx, f, func() (struct{}, error) {
-		found := false
-		for _, name := range []string{file + vfs.TempSuffix, file} {
-			err := f.fs.Remove(name)
-			if err != nil && block.KindOf(err) != block.NotFound {
-				return struct{}{}, err
-			}
-			found = found || err == nil
+		err := f.fs.Remove(file)
+		if errors.Is(err, block.NotFound) {
+			return struct{}{}, f.deleteUnfinished(file)
 		}
-		if !found {
-			return struct{}{}, f.exists()
+		if err != nil {
+			return struct{}{}, err
 		}
 		return struct{}{}, f.fs.SyncDir(path.Dir(file))
 	})
 	return err
+}
+
+// deleteUnfinished removes the temporary files of a name. That takes a listing, so Delete leaves it out if the object
+// itself is there. Next then still returns the name, and a sweep deletes it again.
+func (f *dirBucket) deleteUnfinished(file string) error {
+	dir, base := path.Dir(file), path.Base(file)
+	names, err := f.fs.List(dir)
+	if err != nil && !errors.Is(err, block.NotFound) {
+		return err
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return name == base || objectOf(name) != base })
+	if len(names) == 0 {
+		return f.exists()
+	}
+	for _, name := range names {
+		if err := f.fs.Remove(path.Join(dir, name)); err != nil && !errors.Is(err, block.NotFound) {
+			return err
+		}
+	}
+	return f.fs.SyncDir(dir)
 }
 
 // List implements Bucket.
@@ -291,9 +312,8 @@ func (f *dirBucket) list(ctx context.Context, under, after string, max int, unfi
 			}
 			return nil, err
 		}
-		names = slices.DeleteFunc(names, func(name string) bool { return strings.HasSuffix(name, spareSuffix) })
 		for i, name := range names {
-			names[i] = strings.TrimSuffix(name, vfs.TempSuffix)
+			names[i] = objectOf(name)
 		}
 		slices.Sort(names)
 		var found []Item

@@ -64,3 +64,24 @@ func TestDirWriterLeavesAnothersFileAlone(t *testing.T) {
 		}
 	}
 }
+
+func TestDirDeletesWhatKilledWritersLeft(t *testing.T) {
+	fs := withDir(t, vfs.NewSim(0), "/cold")
+	for _, file := range []string{"x", "x.tmp", "x~A.tmp", "x~B.tmp", "xy~A.tmp", "x~kept"} {
+		if err := vfs.WriteFileAtomic(fs, "/cold/"+file, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b := NewDir(fs, "/cold")
+	for range 2 {
+		if names, err := b.Next(t.Context(), "", "", 10); !slices.Equal(names, []string{"x", "xy", "x~kept"}) {
+			t.Fatalf("listed %v, %v", names, err)
+		}
+		if err := b.Delete(t.Context(), "x"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if files, err := fs.List("/cold"); !slices.Equal(files, []string{"xy~A.tmp", "x~kept"}) {
+		t.Errorf("the folder has %v, %v", files, err)
+	}
+}
