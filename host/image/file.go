@@ -84,6 +84,11 @@ func ToFile(ctx context.Context, r Remote, from Source, path string, resume bool
 	case err != nil:
 		return 0, block.Wrap(block.Invalid, err, "image")
 	}
+	lock, err := lockPart(out)
+	if err != nil {
+		return 0, errors.Join(err, out.Close())
+	}
+	defer unix.Close(lock)
 	c := imageCopy{from: from, to: rawFile{&fileSource{out, from.Size()}}, size: from.Size(), resumed: resume,
 		progress: r.Meter(path)}
 	_ = out.Chmod(0o600) // for a file that somebody has copied here; not all file systems have modes
@@ -114,6 +119,17 @@ func ToFile(ctx context.Context, r Remote, from Source, path string, resume bool
 	kind, err := fileProblem(ctx, err)
 	return 0, block.Errorf(kind, "%v. What was written is in %s: repeat the command with %s to go on, or remove it",
 		err, part, resumeFlags(kind))
+}
+
+// lockPart keeps other restores from an unfinished image, where its file system has locks. The lock lasts until the
+// returned descriptor is closed too, so that it covers the rename.
+func lockPart(f *os.File) (fd int, err error) {
+	held := errors.Is(unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK)
+	if _, err := os.Lstat(f.Name()); held || errors.Is(err, os.ErrNotExist) { // or finished just before the lock
+		return 0, block.Errorf(block.Busy, "another restore is writing %s: wait for it, or choose another name",
+			f.Name())
+	}
+	return unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 }
 
 // fileProblem returns the kind and the text of an error that has ended the writing of an image.
