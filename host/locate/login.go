@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
@@ -102,6 +103,17 @@ func (l Logins) Save(d Destination, cluster, token string) error {
 func (l Logins) Forget(d Destination) (bool, error) { return l.replace(d) }
 
 func (l Logins) replace(d Destination, by ...login) (had bool, _ error) {
+	dir := filepath.Dir(string(l))
+	if len(by) > 0 {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return false, err
+		}
+	}
+	// Commands that run at once take turns, where the folder can be locked.
+	if lock, err := os.Open(dir); err == nil {
+		defer lock.Close()
+		_ = syscall.Flock(int(lock.Fd()), syscall.LOCK_EX)
+	}
 	all, err := l.load()
 	before := len(all)
 	all = slices.DeleteFunc(all, func(saved login) bool { return saved.covers(d) || d.covers(saved.Destination) })
@@ -112,10 +124,7 @@ func (l Logins) replace(d Destination, by ...login) (had bool, _ error) {
 		return false, block.Errorf(block.Invalid, "there is no folder to keep the token in: set HOME, or use --token-file")
 	}
 	text, _ := json.MarshalIndent(append(by, all...), "", "  ") // strings always encode
-	if err = os.MkdirAll(filepath.Dir(string(l)), 0o700); err == nil {
-		err = vfs.WriteFileAtomic(vfs.NewOS(), string(l), text)
-	}
-	return had, err
+	return had, vfs.WriteFileAtomic(vfs.NewOS(), string(l), text)
 }
 
 // ReadToken returns the token in the file of --token-file.
