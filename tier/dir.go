@@ -11,6 +11,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -35,6 +36,8 @@ type dirBucket struct {
 	calls chan struct{}
 	// concealed is set once conceal has run.
 	concealed atomic.Bool
+	// temporary maps a folder to the names of the temporary files in its last listing, if it had any.
+	temporary sync.Map
 }
 
 // NewDir returns the bucket in the folder dir. Only MakeDir creates dir. The bucket never does: a missing
@@ -168,8 +171,12 @@ func (f *dirBucket) Put(ctx context.Context, name string, p []byte) error {
 	return err
 }
 
-// tempMark precedes the random part in the name of a temporary file. No object's name contains it.
-const tempMark = "~"
+const (
+	// tempMark precedes the random part in the name of a temporary file. No object's name contains it.
+	tempMark = "~"
+	// tempLetters is the length of that part: 60 bits. Some encrypting file systems allow only short names.
+	tempLetters = 12
+)
 
 // objectOf returns the name that a file in a folder has, or gets when it is finished.
 func objectOf(file string) string {
@@ -183,7 +190,7 @@ func objectOf(file string) string {
 // write stores p in a temporary file of its own, verifies that, and renames it. Another process may be writing the same
 // file, and so may an earlier call that has timed out.
 func (f *dirBucket) write(file string, p []byte) error {
-	temp := file + tempMark + rand.Text() + vfs.TempSuffix
+	temp := file + tempMark + rand.Text()[:tempLetters] + vfs.TempSuffix
 	w, err := f.fs.Open(temp, vfs.Create|vfs.Exclusive, vfs.ClassOther)
 	if err != nil {
 		return err
@@ -245,40 +252,29 @@ func (f *dirBucket) Get(ctx context.Context, name string, off, n int64) ([]byte,
 	})
 }
 
-// Delete implements Bucket.
+// Delete implements Bucket. It also removes those temporary files of the name that the last listing has seen. To look
+// for others would take a listing for each object.
 func (f *dirBucket) Delete(ctx context.Context, name string) error {
 	file := path.Join(f.dir, name)
+	dir, base := path.Dir(file), path.Base(file)
+	seen, _ := f.temporary.Load(dir)
+	temps, _ := seen.([]string)
+	temps = slices.DeleteFunc(slices.Clone(temps), func(temp string) bool { return objectOf(temp) != base })
 	_, err := within(ctx, f, func() (struct{}, error) {
-		err := f.fs.Remove(file)
-		if errors.Is(err, block.NotFound) {
-			return struct{}{}, f.deleteUnfinished(file)
+		found := false
+		for _, name := range append(temps, base) {
+			err := f.fs.Remove(path.Join(dir, name))
+			if err != nil && block.KindOf(err) != block.NotFound {
+				return struct{}{}, err
+			}
+			found = found || err == nil
 		}
-		if err != nil {
-			return struct{}{}, err
+		if !found {
+			return struct{}{}, f.exists()
 		}
-		return struct{}{}, f.fs.SyncDir(path.Dir(file))
+		return struct{}{}, f.fs.SyncDir(dir)
 	})
 	return err
-}
-
-// deleteUnfinished removes the temporary files of a name. That takes a listing, so Delete leaves it out if the object
-// itself is there. Next then still returns the name, and a sweep deletes it again.
-func (f *dirBucket) deleteUnfinished(file string) error {
-	dir, base := path.Dir(file), path.Base(file)
-	names, err := f.fs.List(dir)
-	if err != nil && !errors.Is(err, block.NotFound) {
-		return err
-	}
-	names = slices.DeleteFunc(names, func(name string) bool { return name == base || objectOf(name) != base })
-	if len(names) == 0 {
-		return f.exists()
-	}
-	for _, name := range names {
-		if err := f.fs.Remove(path.Join(dir, name)); err != nil && !errors.Is(err, block.NotFound) {
-			return err
-		}
-	}
-	return f.fs.SyncDir(dir)
 }
 
 // List implements Bucket.
@@ -312,8 +308,16 @@ func (f *dirBucket) list(ctx context.Context, under, after string, max int, unfi
 			}
 			return nil, err
 		}
+		var temps []string
 		for i, name := range names {
-			names[i] = objectOf(name)
+			if names[i] = objectOf(name); names[i] != name {
+				temps = append(temps, name)
+			}
+		}
+		if len(temps) > 0 {
+			f.temporary.Store(dir, temps)
+		} else {
+			f.temporary.Delete(dir)
 		}
 		slices.Sort(names)
 		var found []Item

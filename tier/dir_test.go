@@ -73,13 +73,11 @@ func TestDirDeletesWhatKilledWritersLeft(t *testing.T) {
 		}
 	}
 	b := NewDir(fs, "/cold")
-	for range 2 {
-		if names, err := b.Next(t.Context(), "", "", 10); !slices.Equal(names, []string{"x", "xy", "x~kept"}) {
-			t.Fatalf("listed %v, %v", names, err)
-		}
-		if err := b.Delete(t.Context(), "x"); err != nil {
-			t.Fatal(err)
-		}
+	if names, err := b.Next(t.Context(), "", "", 10); !slices.Equal(names, []string{"x", "xy", "x~kept"}) {
+		t.Fatalf("listed %v, %v", names, err)
+	}
+	if err := b.Delete(t.Context(), "x"); err != nil {
+		t.Fatal(err)
 	}
 	if files, err := fs.List("/cold"); !slices.Equal(files, []string{"xy~A.tmp", "x~kept"}) {
 		t.Errorf("the folder has %v, %v", files, err)
