@@ -104,7 +104,12 @@ func (l Logins) Forget(d Destination) (bool, error) { return l.replace(d) }
 
 func (l Logins) replace(d Destination, by ...login) (had bool, _ error) {
 	dir := filepath.Dir(string(l))
-	if len(by) > 0 {
+	switch {
+	case l == "" && len(by) == 0:
+		return false, nil
+	case l == "":
+		return false, block.Errorf(block.Invalid, "there is no folder to keep the token in: set HOME, or use --token-file")
+	case len(by) > 0:
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return false, err
 		}
@@ -119,9 +124,6 @@ func (l Logins) replace(d Destination, by ...login) (had bool, _ error) {
 	all = slices.DeleteFunc(all, func(saved login) bool { return saved.covers(d) || d.covers(saved.Destination) })
 	if had = len(all) < before; err != nil || !had && len(by) == 0 {
 		return false, err
-	}
-	if l == "" {
-		return false, block.Errorf(block.Invalid, "there is no folder to keep the token in: set HOME, or use --token-file")
 	}
 	text, _ := json.MarshalIndent(append(by, all...), "", "  ") // strings always encode
 	return had, vfs.WriteFileAtomic(vfs.NewOS(), string(l), text)
