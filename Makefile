@@ -3,7 +3,7 @@
 export PATH := $(PATH):$(shell go env GOPATH)/bin
 REVISION = $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 .DEFAULT_GOAL := help
-.PHONY: help build build-ucx check test test-long sim fuzz mutants bench fs-suites fs-bench images demo prometheus deb release proto fmt
+.PHONY: help build build-ucx check test test-system test-long stress sim fuzz mutants bench fs-suites fs-bench images demo prometheus deb release proto fmt
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 17
@@ -14,44 +14,53 @@ build: ## Build ./firn
 build-ucx: build ## Also build ./firn-ucx, which --rdma needs; see docs/reference/rdma.md
 	CGO_ENABLED=1 go build -tags ucx -o firn-ucx ./cmd/firn-ucx
 
-check: ## Format, vet, unit tests and a few seeds, at most 5 minutes: what to run before a commit
-	go run ./test/run -only format,vet,unit,sim -seeds 3
+# ONLY=part,part, RUN=regexp and SHARD=1/3 choose among a target's tests; see docs/internals/testing.md.
+TESTS = @go run ./test/run -only '$(ONLY)' -run '$(value RUN)' -shard '$(SHARD)'
 
-test: ## What CI runs: real clients and processes too, and the slow tests whose subject has changed
-	go run ./test/run
+check: ## Format, vet and the units that a change affects: what to run before a commit
+	$(TESTS) check
 
-test-long: ## Everything in its long variants, about 100 minutes on two cores
-	go run ./test/run -long
+test: ## All units, and the whole path with real processes and clients: 10 minutes, without root
+	$(TESTS) test
+
+test-system: ## All end-to-end tests, test/life, the guests and 50 seeds: 75 minutes, as root
+	$(TESTS) system
+
+test-long: ## Everything, with longer loads, fresh seeds, fuzzing and the mutants: hours, as root
+	$(TESTS) long
+
+stress: ## Repeat RUN=regexp COUNT=20 times, with busy processors and delayed syncs
+	$(TESTS) -count $(or $(COUNT),20) -slow-syncs=$(or $(SLOW_SYNCS),true) stress
 
 .PHONY: test-kubernetes
 test-kubernetes: ## The chart and the driver on a real Kubernetes, as root; ONLY=regexp; see docs/internals/kubernetes-lab.md
-	go run ./test/run -only tools -kubelab
+	go run ./test/run -only tools -kubelab system
 	$(if $(ONLY)$(KEEP),,CGO_ENABLED=0 go test -tags suites -count=1 -timeout 0 ./test/kubernetes)
 	go -C test/kubelab test -tags suites -v -timeout 0 -run '$(value ONLY)' $(if $(KEEP),-keep)
 
 sim: ## The whole-cluster simulation; `make sim SEED=n` replays one seed
-	if [ -n "$(SEED)" ]; then go test ./test/sim -run "TestSeed$$" -seed $(SEED) -v; else go run ./test/run -only sim; fi
+	if [ -n "$(SEED)" ]; then go test ./test/sim -run "TestSeed$$" -seed $(SEED) -v; else go run ./test/run -only sim system; fi
 
 mutants: ## Break promises of the storage on purpose, one at a time: the tests must find each
-	go run ./test/mutants
+	CGO_ENABLED=0 go run ./test/mutants $(ONLY)
 
 fuzz: ## Every fuzz target, a million inputs each
-	go run ./test/run -only fuzz -fuzzruns 1000000
+	go run ./test/run -only fuzz -fuzzruns 1000000 long
 
 bench: ## Measure side by side with nbdkit and qemu-nbd; see docs/reference/benchmarks.md
 	go run ./bench
 
 fs-suites: ## Run pjdfstest and xfstests on `firn fs`: PJDFSTEST=dir XFSTESTS=dir; see docs/reference/files.md
-	go test -tags suites ./test/guest -v -count=1 -timeout 0 -parallel 4 -run 'TestFileSuites/$(ONLY)' \
+	go test -tags system,suites ./test/guest -v -count=1 -timeout 0 -parallel 4 -run 'TestFileSuites/$(ONLY)' \
 		-pjdfstest "$(abspath $(PJDFSTEST))" -xfstests "$(abspath $(XFSTESTS))" -generic "$(GENERIC)"
 
 fs-bench: ## Measure `firn fs` beside the stock NFS server, with FILES=n small files; see docs/reference/benchmarks.md
-	go test -tags suites ./test/guest -v -count=1 -timeout 0 -run TestFileSpeed -files $(or $(FILES),10000)
+	go test -tags system,suites ./test/guest -v -count=1 -timeout 0 -run TestFileSpeed -files $(or $(FILES),10000)
 
 .PHONY: test-proxmox
 test-proxmox: ## Test the plugin with Proxmox's own storage code: PVE=dir; see docs/reference/proxmox.md
-	go run ./test/run -only tools
-	go test -tags suites ./test/guest -v -count=1 -timeout 0 -run 'TestProxmox/$(ONLY)' -pve "$(abspath $(PVE))"
+	go run ./test/run -only tools system
+	go test -tags system,suites ./test/guest -v -count=1 -timeout 0 -run 'TestProxmox/$(ONLY)' -pve "$(abspath $(PVE))"
 
 # Builds static programs in $(IMAGES)/dist. Each image contains only its programs from there.
 IMAGES = .

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package iscsi_test
 
 import (
@@ -10,7 +12,6 @@ import (
 	"time"
 
 	"firn.io/firn/iscsi/iscsitest"
-	"firn.io/firn/test/process"
 )
 
 // TestTgtBeside runs libiscsi's tests on tgt, an established target, and reads the output with the
@@ -18,7 +19,6 @@ import (
 // results.
 func TestTgtBeside(t *testing.T) {
 	t.Parallel()
-	process.LeftToLong(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 )
@@ -18,7 +19,7 @@ import (
 // hostileClients returns the number of hostile clients. In the long variant it is one less than the
 // server's limit.
 func hostileClients() int {
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		return 127
 	}
 	return 16

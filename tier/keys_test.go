@@ -10,7 +10,6 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/test/process"
 )
 
 // keysIn returns the keys that a credentials file with this content gives.
@@ -100,34 +99,4 @@ func TestKeysOfTheEnvironment(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "\n")
 	_, err = (&keyChain{}).Retrieve()
 	wantKind(t, err, block.Denied, "only one is set")
-}
-
-// TestKeysAreReadAgain checks that new keys in the file are used without a restart.
-func TestKeysAreReadAgain(t *testing.T) {
-	server := process.S3(t, t.TempDir())
-	id, secret := os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY")
-	file := filepath.Join(t.TempDir(), "credentials")
-	t.Setenv("AWS_ACCESS_KEY_ID", "")
-	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
-	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", file)
-	write := func(text string) {
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	s := newStore(open(t, server.URL("keys", server.Addr)), 1)
-	wantKind(t, s.Check(t.Context()), block.Denied,
-		"there are no keys for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or write them to "+file)
-	write("[default]\naws_access_key_id = " + id + "\nthe-secret-alone-on-a-line\n")
-	err := s.Check(t.Context())
-	wantKind(t, err, block.Denied, file+" gives no keys")
-	if strings.Contains(err.Error(), "alone") {
-		t.Errorf("a line of the credentials file is shown: %v", err)
-	}
-	write("[default]\naws_access_key_id = " + id + "\naws_secret_access_key = an-old-one\n")
-	wantKind(t, s.Check(t.Context()), block.Denied, "the secret key does not belong")
-	write("[default]\naws_access_key_id = " + id + "\naws_secret_access_key = " + secret + "\n")
-	if err := s.Check(t.Context()); err != nil {
-		t.Fatal(err)
-	}
 }

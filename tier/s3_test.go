@@ -18,8 +18,6 @@ import (
 	"time"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/test/faultproxy"
-	"firn.io/firn/test/process"
 )
 
 func open(t testing.TB, address string) Bucket {
@@ -29,48 +27,6 @@ func open(t testing.TB, address string) Bucket {
 		t.Fatal(err)
 	}
 	return b
-}
-
-func TestS3(t *testing.T) {
-	server := process.S3(t, t.TempDir())
-	checkBucket(t, open(t, server.URL("names", server.Addr)))
-	checkStore(t, open(t, server.URL("cold", server.Addr)))
-	odd := open(t, strings.Replace(server.URL("cold", server.Addr), "?", "/Gr%C3%B6%C3%9Fe+100%25 %23?", 1))
-	checkStore(t, odd)
-	if want := "/Größe+100%25 %23/?"; !strings.Contains(odd.String(), want) {
-		t.Errorf("%s does not have %s", odd, want)
-	}
-
-	store := func(address string) error { return newStore(open(t, address), 1).Check(t.Context()) }
-	missing := strings.Replace(server.URL("cold", server.Addr), "cold", "clod", 1)
-	wantKind(t, store(missing), block.Unavailable, "there is no bucket clod: create it")
-
-	proxy, err := faultproxy.New(server.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer proxy.Close()
-	behind := server.URL("behind", proxy.Addr())
-	if err := store(behind); err != nil {
-		t.Fatal(err)
-	}
-	proxy.Set(faultproxy.Blackhole, 0)
-	over, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	wantKind(t, newStore(open(t, behind), 1).Check(over), block.Unavailable, "no answer in time")
-	proxy.Set(faultproxy.Refuse, 0)
-	proxy.Cut()
-	wantKind(t, store(behind), block.Unavailable, "no answer; see that endpoint= is right and the server runs")
-	proxy.Set(faultproxy.Pass, 0)
-	if err := store(behind); err != nil {
-		t.Fatal(err)
-	}
-
-	address := server.URL("cold", server.Addr)
-	t.Setenv("AWS_SECRET_ACCESS_KEY", "not-the-secret")
-	wantKind(t, store(address), block.Denied, "the secret key does not belong")
-	t.Setenv("AWS_ACCESS_KEY_ID", "nobody")
-	wantKind(t, store(address), block.Denied, "does not know the access key")
 }
 
 // responding starts a server that always sends the same response.

@@ -1,4 +1,4 @@
-# `make test` for each change, and `make test-long` every night or on request.
+# `.ci/run` for each change, and `make test-long` every night or on request.
 name: CI
 
 on:

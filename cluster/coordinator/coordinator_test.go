@@ -2,13 +2,13 @@ package coordinator_test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 const gib = 1 << 30
@@ -470,7 +470,7 @@ func TestACrashAtEveryStep(t *testing.T) {
 // calls fail before or after they take effect. When the faults end, everything recovers.
 func TestFaultsEverywhere(t *testing.T) {
 	seeds := uint64(60)
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 3000
 	}
 	for seed := range seeds {

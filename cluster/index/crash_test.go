@@ -3,7 +3,6 @@ package index_test
 import (
 	"errors"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/internal/vfs/pebblefs"
 )
@@ -319,7 +319,7 @@ func verifyCrash(t *testing.T, fs *vfs.Sim, born bool, durable uint64, log []scr
 // state.
 func TestCrashAtEveryCall(t *testing.T) {
 	step, promised := indexThinned, int64(indexCrashesShort)
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		step, promised = 1, indexCrashesLong
 	}
 	var calls, crashes atomic.Int64

@@ -4,12 +4,14 @@ import (
 	"flag"
 	"os"
 	"testing"
+
+	"firn.io/firn/internal/testtag"
 )
 
 // TestMain sets the length of the random histories, unless the command line does.
 func TestMain(m *testing.M) {
 	steps, checks := "100", "150"
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		steps, checks = "250", "1000"
 	}
 	for name, value := range map[string]string{"rapid.steps": steps, "rapid.checks": checks,

@@ -32,14 +32,6 @@ func TestMemOnTheSystemLoop(t *testing.T) {
 	metatest.Run(t, onSystem(l, func(*testing.T) meta.Store { return m.Client() }))
 }
 
-func TestEtcd(t *testing.T) {
-	t.Parallel()
-	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
-	defer l.Stop()
-	server := metatest.StartEtcd(t)
-	metatest.Run(t, onSystem(l, func(t *testing.T) meta.Store { return openEtcd(t, server) }))
-}
-
 func openEtcd(t *testing.T, server *metatest.Etcd) *meta.Etcd {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

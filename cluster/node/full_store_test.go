@@ -1,3 +1,5 @@
+//go:build system || long
+
 package node_test
 
 import (
@@ -10,14 +12,12 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
-	"firn.io/firn/test/process"
 )
 
 // TestFullDiskAndAnIdleStore: a disk is full, and its node has an object store that may not be used
 // for this data. Meanwhile another volume is being overwritten. New data must be refused in the
 // end, instead of waiting forever.
 func TestFullDiskAndAnIdleStore(t *testing.T) {
-	process.LeftToLong(t)
 	t.Parallel()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 128 << 20, age: 300 * time.Millisecond}

@@ -3,7 +3,6 @@ package raftgroup_test
 import (
 	"fmt"
 	"hash/fnv"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"firn.io/firn/cluster/transport/sim"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // chaos runs a cluster with crashes, cuts, loss, slow disks, transfers and truncation, then heals
@@ -146,7 +146,7 @@ func chaos(t *testing.T, seed uint64, steps int) uint64 {
 // waits for the entries forever.
 func TestChaos(t *testing.T) {
 	seeds := 12
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 500
 	}
 	for seed := range seeds {

@@ -2,7 +2,6 @@ package raftgroup_test
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"firn.io/firn/cluster/transport/sim"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // churn replaces members of group 1. It plays the coordinator and the nodes that pursue its orders.
@@ -534,7 +534,7 @@ func countOf(ops []block.OpSeq, op block.OpSeq) int {
 // replica stays empty.
 func TestChaosOfReplacements(t *testing.T) {
 	seeds, total, dropped := 12, 0, 0
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 500
 	}
 	for seed := range seeds {

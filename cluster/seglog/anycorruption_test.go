@@ -3,12 +3,12 @@ package seglog
 import (
 	"bytes"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 	"time"
 
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/testtag"
 )
 
 // TestAnyRottenHeader rots each header of an idle log, one at a time. Each replica must then have
@@ -18,7 +18,7 @@ import (
 func TestAnyRottenHeader(t *testing.T) {
 	t.Parallel()
 	seeds := uint64(3)
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 30
 	}
 	headers, harmful := 0, 0

@@ -3,13 +3,13 @@ package seglog
 import (
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // scripts are small workloads. Every disk call in them is a place to crash.
@@ -129,7 +129,7 @@ const (
 // an interrupted recovery loses nothing.
 func TestCrashAtEveryCall(t *testing.T) {
 	subsets, step, promised := uint64(crashSubsets), crashThinned, int64(crashesShort)
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		subsets, step, promised = 2*crashSubsets, 1, crashesLong
 	}
 	all := maps.Clone(scripts)

@@ -2,13 +2,13 @@ package seglog
 
 import (
 	"math/rand/v2"
-	"os"
 	"testing"
 	"time"
 
 	"pgregory.net/rapid"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // TestModel drives a log through random writes, overwritten tails, truncations, collections and
@@ -20,7 +20,7 @@ func TestModel(t *testing.T) {
 // TestModelLong is the same with longer histories and plain seeds.
 func TestModelLong(t *testing.T) {
 	seeds := 6
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 300
 	}
 	for seed := range seeds {

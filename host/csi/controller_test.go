@@ -1,7 +1,8 @@
+//go:build e2e || system || long
+
 package csi
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,31 +13,16 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	"firn.io/firn/api"
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 	"firn.io/firn/test/process"
 )
-
-var writer = &csi.VolumeCapability{AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
-	AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER}}
-
-func dial(t *testing.T, socket string) *grpc.ClientConn {
-	t.Helper()
-	conn, err := grpc.NewClient("unix:"+socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	return conn
-}
 
 func claim(name string, parameters map[string]string) *csi.CreateVolumeRequest {
 	return &csi.CreateVolumeRequest{Name: name, Parameters: parameters,
@@ -48,27 +34,6 @@ func copyOf(id, name string, parameters map[string]string) *csi.CreateVolumeRequ
 	r.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{
 		Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: id}}}
 	return r
-}
-
-func wantKind(t *testing.T, err, kind error, text string) {
-	t.Helper()
-	if !errors.Is(err, kind) || !strings.Contains(err.Error(), text) {
-		t.Errorf("%v; want %v, %q", err, kind, text)
-	}
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func wantCode(t *testing.T, err error, code codes.Code, text string) {
-	t.Helper()
-	if status.Code(err) != code || !strings.Contains(status.Convert(err).Message(), text) {
-		t.Errorf("%v; want %v, %q", err, code, text)
-	}
 }
 
 // enter uses a volume as the device of a node does.
@@ -288,7 +253,7 @@ func TestMissingCertificate(t *testing.T) {
 func TestManyVolumes(t *testing.T) {
 	const workers, limitKiB = 100, 100 << 10
 	count := 20
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		count = 5000
 	}
 	dir, err := os.MkdirTemp("", "csi") // a socket's path has at most 107 bytes

@@ -1,3 +1,5 @@
+//go:build e2e || system || long
+
 package csi
 
 import (
@@ -12,6 +14,7 @@ import (
 	"k8s.io/utils/exec"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/test/process"
 )
 
@@ -81,7 +84,7 @@ func TestInterruptedMkfs(t *testing.T) {
 				}
 				process.Run(t, c.check, "-f", "-n", h.image)
 				must(t, os.Remove(h.image))
-				if call == "pwrite64" && os.Getenv("FIRN_TEST_LONG") == "" {
+				if call == "pwrite64" && !testtag.Long {
 					n *= 5
 				} else {
 					n += n / 32

@@ -1,15 +1,14 @@
+//go:build e2e || system || long
+
 package e2e
 
 import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -17,33 +16,9 @@ import (
 	"firn.io/firn/test/process"
 )
 
-func httpGet(url string) (int, string) {
-	c := http.Client{Timeout: process.Patience}
-	r, err := c.Get(url)
-	if err != nil {
-		return 0, err.Error()
-	}
-	defer r.Body.Close()
-	body, err := io.ReadAll(r.Body)
-	if err != nil {
-		return 0, err.Error()
-	}
-	return r.StatusCode, string(body)
-}
-
 func httpStatus(url string) int {
 	code, _ := httpGet(url)
 	return code
-}
-
-// page returns a page of the role's HTTP server, and fails the test unless the status is 200.
-func page(t testing.TB, s *process.Role, path string) string {
-	t.Helper()
-	code, body := httpGet("http://" + s.HTTP + path)
-	if code != 200 {
-		t.Errorf("%s: %d, %s", path, code, body)
-	}
-	return body
 }
 
 // awaitPage waits until a page has that status and contains text. A readiness probe gives up after
@@ -54,26 +29,6 @@ func awaitPage(t testing.TB, url string, status int, text string) {
 		code, body := httpGet(url)
 		return code == status && strings.Contains(body, text)
 	})
-}
-
-// awaitOutput repeats a query until it ends with that status and prints all texts, and returns its
-// output. A gateway leaves out what nodes, etcd and other gateways do not tell it within a second or two.
-func awaitOutput(t testing.TB, s *process.Role, query string, exit int, texts ...string) string {
-	t.Helper()
-	var r process.Result
-	done := false
-	defer func() {
-		if !done {
-			t.Logf("the last `firn %s`: exit %d\n%s%s", query, r.Exit, r.Stdout, r.Stderr)
-		}
-	}()
-	process.Until(t, fmt.Sprintf("`firn %s` to end with %d and print %q", query, exit, texts), func() bool {
-		r = process.Try(t, process.Firn, append(strings.Fields(query), "--api", s.API)...)
-		done = r.Exit == exit &&
-			!slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(r.Stdout, text) })
-		return done
-	})
-	return r.Stdout
 }
 
 // onceIdle runs a command that needs a volume without clients. The gateway may not have noticed yet

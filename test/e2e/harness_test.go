@@ -1,3 +1,5 @@
+//go:build smoke || e2e || system || long
+
 package e2e
 
 import (
@@ -7,6 +9,7 @@ import (
 	"testing"
 
 	"firn.io/firn/cluster/meta/metatest"
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/test/process"
 )
 
@@ -16,7 +19,7 @@ func TestMain(m *testing.M) {
 }
 
 // long reports whether the long variants run.
-var long = process.Long
+var long = testtag.Long
 
 // image writes a file of n bytes: random data with zeroed ranges. The same seed gives the same
 // file.
@@ -42,3 +45,5 @@ func image(t testing.TB, path string, n int64, seed uint64) {
 		off += piece
 	}
 }
+
+const iqn = "iqn.2026-11.io.firn:"

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package e2e
 
 import (
@@ -13,7 +15,6 @@ import (
 // TestLiveRestoreFromS3 takes away the store and the gateway of a live restore, which a low bandwidth holds back. The
 // volume is backed up before and after it is whole.
 func TestLiveRestoreFromS3(t *testing.T) {
-	process.LeftToLong(t)
 	dir := t.TempDir()
 	s3 := process.S3(t, t.TempDir())
 	url, file, portal := s3.URL("kept", s3.Addr), filepath.Join(dir, "image"), process.Addr(t)
@@ -79,7 +80,6 @@ func TestLiveRestoreFromS3(t *testing.T) {
 
 // TestLiveRestoreWithoutRoom restores data that compresses well, and so passes the estimate at the start.
 func TestLiveRestoreWithoutRoom(t *testing.T) {
-	process.LeftToLong(t)
 	url, file := "file://"+t.TempDir(), filepath.Join(t.TempDir(), "image")
 	large, small := process.Up(t, t.TempDir()), process.Up(t, t.TempDir(), "--capacity", "512M")
 	image(t, file, 64<<20, 7)

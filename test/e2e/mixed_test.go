@@ -1,3 +1,5 @@
+//go:build system || long
+
 package e2e
 
 import (
@@ -13,7 +15,6 @@ import (
 // hand volumes to each other, in both directions: for a client that moves, by order of an
 // initiator, and by `firn detach`.
 func TestVolumesMoveBetweenReleases(t *testing.T) {
-	process.LeftToLong(t, betweenProcesses...) // it builds the earlier release
 	dir := t.TempDir()
 	_, etcd := process.Etcd(t, filepath.Join(dir, "etcd"))
 	process.Node(t, etcd, 1, "--disk", filepath.Join(dir, "node1")+"=20G")

@@ -1,9 +1,10 @@
+//go:build e2e || system || long
+
 package e2e
 
 import (
 	"bytes"
 	"context"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -260,22 +261,6 @@ func TestStopWithAClientThatReadsNothing(t *testing.T) {
 	if out := other.Command("volume", "show", "v", "--json"); !strings.Contains(out, `"attached_to": ""`) {
 		t.Errorf("the volume was not given back:\n%s", out)
 	}
-}
-
-// metric returns the value of a metric without labels.
-func metric(t testing.TB, s *process.Role, name string) float64 {
-	t.Helper()
-	for line := range strings.Lines(page(t, s, "/metrics")) {
-		if text, ok := strings.CutPrefix(line, name+" "); ok {
-			v, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
-			if err != nil {
-				t.Fatal(err)
-			}
-			return v
-		}
-	}
-	t.Fatalf("there is no metric %s", name)
-	return 0
 }
 
 // TestSessionMovesWhileItsGatewayLives checks that a device can reconnect at another gateway at

@@ -1,3 +1,5 @@
+//go:build e2e || system || long
+
 package e2e
 
 import (
@@ -35,12 +37,6 @@ func TestRDMAIsRefused(t *testing.T) {
 func TestRDMABesideTCP(t *testing.T) {
 	t.Parallel()
 	rdmaBeside(t, process.Firn)
-}
-
-func TestRDMABesideAnOlderBuild(t *testing.T) {
-	process.LeftToLong(t)
-	t.Parallel()
-	rdmaBeside(t, process.Released(t, "53edff99"))
 }
 
 // rdmaBeside has two nodes and a gateway with UCX on shared memory, and a third node that runs another program.

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package e2e
 
 import (
@@ -49,7 +51,6 @@ func (a *authority) keepRenewing(server, client string) {
 // expired, and beyond. Meanwhile each node restarts, so that new connections are made all the time.
 // No request may fail.
 func TestCertificatesOfAMinute(t *testing.T) {
-	process.LeftToLong(t) // it takes longer than a minute
 	dir := t.TempDir()
 	a := newAuthority(t)
 	a.life = time.Minute

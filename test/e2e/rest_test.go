@@ -1,3 +1,5 @@
+//go:build e2e || system || long
+
 package e2e
 
 import (
@@ -9,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -256,26 +257,4 @@ func TestBrokenUploadsLeaveNothing(t *testing.T) {
 	}
 	c.s = c.s.Again()
 	c.awaitNoUpload(dir)
-}
-
-// The program in testdata/openapi gets its client from oapi-codegen, and validates with kin-openapi.
-func TestClientGeneratedFromOpenAPI(t *testing.T) {
-	process.LeftToLong(t, "web/rest/openapi.json", "web/rest/codec.go", "test/e2e/testdata/openapi/main.go")
-	generator, err := process.InstallOpenAPIGenerator()
-	dir := t.TempDir()
-	if err == nil {
-		err = os.CopyFS(dir, os.DirFS("testdata/openapi"))
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := process.Up(t, t.TempDir())
-	base := "http://" + restCaller{s: s}.addr()
-	process.Run(t, generator, "-generate", "types,client", "-package", "main", "-response-type-suffix", "Reply",
-		"-o", filepath.Join(dir, "client.go"), base+"/v1/openapi.json")
-	// Not by process.Run, whose time limit a first build may exceed.
-	if out, err := exec.Command("go", "-C", dir, "build", "-o", "life").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	t.Log(process.Run(t, filepath.Join(dir, "life"), base, doorToken(s, "boss", "admin", "*")))
 }

@@ -1,3 +1,5 @@
+//go:build e2e || system || long
+
 package e2e
 
 import (
@@ -16,8 +18,6 @@ import (
 const (
 	// silence is how long a roaming device waits for an answer before it tries another gateway.
 	silence = 8 * time.Second
-	// standstill is the time without any success after which a test fails.
-	standstill = 60 * time.Second
 	// dialTime bounds one attempt to connect to a volume.
 	dialTime = 5 * time.Second
 )

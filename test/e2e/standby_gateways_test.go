@@ -1,3 +1,5 @@
+//go:build system || long
+
 package e2e
 
 import (
@@ -9,7 +11,6 @@ import (
 
 // TestStandbyAtSeveralGateways follows at three gateways, of which two die in turn. The last one promotes.
 func TestStandbyAtSeveralGateways(t *testing.T) {
-	process.LeftToLong(t)
 	url := "file://" + t.TempDir()
 	a, _ := twoSites(t, url)
 	_, etcd := process.Etcd(t, t.TempDir())

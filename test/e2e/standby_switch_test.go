@@ -1,14 +1,13 @@
+//go:build system || long
+
 package e2e
 
 import (
 	"testing"
-
-	"firn.io/firn/test/process"
 )
 
 // TestStandbyAfterBackupsWereRemoved checks that a primary's backups still count once those of its last term are gone.
 func TestStandbyAfterBackupsWereRemoved(t *testing.T) {
-	process.LeftToLong(t)
 	a, b := twoSites(t, "file://"+t.TempDir())
 	a.Command("volume", "backup", "db")
 	a.Command("volume", "backup", "db")
@@ -25,7 +24,6 @@ func TestStandbyAfterBackupsWereRemoved(t *testing.T) {
 
 // TestStandbyThatCannotShrink checks that what one site has cut off does not come back in the backups of the other.
 func TestStandbyThatCannotShrink(t *testing.T) {
-	process.LeftToLong(t)
 	a, b := twoSites(t, "file://"+t.TempDir())
 	a.Command("snapshot", "create", "db@base")
 	a.Command("volume", "clone", "db@base", "copy")

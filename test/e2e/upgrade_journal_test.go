@@ -1,3 +1,5 @@
+//go:build system || long
+
 package e2e
 
 import (
@@ -11,7 +13,6 @@ import (
 
 // TestGoingBackFromJournals takes a disk with version 5 of the index back to 0.3.0.
 func TestGoingBackFromJournals(t *testing.T) {
-	process.LeftToLong(t, stored...) // it builds the earlier release
 	old, dir := process.Released(t, "53edff99"), t.TempDir()
 	_, etcd := process.Etcd(t, filepath.Join(dir, "etcd"))
 	args := process.NodeArgs(t, etcd, 1, "--disk", dir+"/disk=1G")

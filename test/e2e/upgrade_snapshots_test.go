@@ -1,3 +1,5 @@
+//go:build system || long
+
 package e2e
 
 import (
@@ -11,7 +13,6 @@ import (
 // TestUpgradeWithSnapshots upgrades the nodes of a cluster that has snapshots, one after the other.
 // Until the last one is upgraded, a node can go back. Afterwards the older build refuses its disk.
 func TestUpgradeWithSnapshots(t *testing.T) {
-	process.LeftToLong(t, stored...) // it builds the earlier release
 	old, dir := process.Released(t, "25aaf92a"), t.TempDir()
 	_, etcd := process.Etcd(t, filepath.Join(dir, "etcd"))
 	var nodes [3]*process.Role

@@ -1,9 +1,10 @@
+//go:build system || long
+
 package e2e
 
 import (
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -11,18 +12,11 @@ import (
 	"firn.io/firn/test/stamp"
 )
 
-// A change of these, or of what they import, can break an upgrade.
-var (
-	betweenProcesses = []string{"docs/internals/protocol", "cluster", "gateway", "gateway/peers"}
-	stored           = []string{"docs/internals/format", "cluster", "tier"}
-)
-
 // TestRollingUpgrade upgrades a cluster of the first release under load: first its nodes, one after
 // the other, then its gateways. After that, a node and a gateway go back to the first release. As
 // long as that node runs it, nothing may become cold, although the other nodes have an object store
 // and an order.
 func TestRollingUpgrade(t *testing.T) {
-	process.LeftToLong(t, betweenProcesses...) // it builds the first release
 	f := startReleased(t, process.Released(t, "e341eb7"))
 	old, store := f.nodes[0].Program(), filepath.Join(f.dir, "cold")
 	tier := []string{"--tier", "file://" + store, "--tier-after", "never"}
@@ -78,7 +72,6 @@ func TestRollingUpgrade(t *testing.T) {
 // TestUpgradeToSnapshots upgrades a cluster of 0ab793a under load. Snapshots are refused until all
 // nodes know them. A gateway of 0ab793a then writes and changes a volume without harm to its snapshot.
 func TestUpgradeToSnapshots(t *testing.T) {
-	process.LeftToLong(t)
 	f := startReleased(t, process.Released(t, "0ab793a"))
 	f.upgrade(&f.gateways[1], process.Firn)
 	old, upgraded := f.gateways[0], f.gateways[1]
@@ -121,7 +114,6 @@ func TestUpgradeToSnapshots(t *testing.T) {
 // TestUpgradeWithColdData upgrades the nodes of a cluster of de1e032 that has cold data, and takes one
 // of them back. Old and new nodes must read the same objects.
 func TestUpgradeWithColdData(t *testing.T) {
-	process.LeftToLong(t)
 	old := process.Released(t, "de1e032")
 	f := startReleased(t, old, "--tier", "file://"+t.TempDir(), "--tier-after", "never")
 	g := f.gateways[0]
@@ -144,7 +136,6 @@ func TestUpgradeWithColdData(t *testing.T) {
 // TestUpgradeWithBackups upgrades a cluster of 53edff99 under load. It has a clone, a volume in the trash and a
 // backup. Each build restores what the other has backed up.
 func TestUpgradeWithBackups(t *testing.T) {
-	process.LeftToLong(t, slices.Concat(betweenProcesses, stored)...)
 	old := process.Released(t, "53edff99")
 	f := startReleased(t, old)
 	store := "file://" + t.TempDir()

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -10,7 +12,6 @@ import (
 // TestMountedBackups mounts a backup of a btrfs beside its original, which kernels before 6.7 take for one file system,
 // and opens one of an encrypted disk. Both were in use.
 func TestMountedBackups(t *testing.T) {
-	process.LeftToLong(t, "host/browse")
 	server := process.Up(t, filepath.Join(t.TempDir(), "data"), "--volume", "plain=128M", "--volume", "secret=32M")
 	g := storageGuest(t, Config{CPUs: 1,
 		Programs: []string{"mkfs.btrfs", "cryptsetup", "blkid", "partx", "losetup"},

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -11,7 +13,6 @@ import (
 // TestCSIShared takes a ReadWriteMany claim through its life. Two staging paths stand for two nodes: each
 // is an NFS client of its own.
 func TestCSIShared(t *testing.T) {
-	process.LeftToLong(t, "host/csi", "host/nfs")
 	server := process.Up(t, t.TempDir())
 	server.Command("fs", "create", "home", "320M", "--snapshots", "none")
 	n := csiGuest(t, server, Config{MemoryMiB: 1024, Modules: []string{"nfsd", "nfsv4"},

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -37,7 +39,6 @@ func (n *csiNode) replaceDriver(flags string) {
 
 // TestCSIStandaloneKeeper checks that I/O over TLS and to shared files does not depend on the driver's container.
 func TestCSIStandaloneKeeper(t *testing.T) {
-	process.LeftToLong(t, "host/csi/keeper.go", "host/attach/daemonprocess.go", "host/nfs/relaycommand.go")
 	files := process.Up(t, t.TempDir())
 	files.Command("fs", "create", "home", "320M", "--snapshots", "none")
 	n := csiGuest(t, files, Config{MemoryMiB: 1024, Modules: []string{"nfsd", "nfsv4"},
@@ -104,7 +105,6 @@ var nodeVolumes = flag.Int("volumes", 500, "how many volumes TestCSIMemory stage
 
 // TestCSIMemory checks what the driver and the keeper take on a node that has joined a cluster, and so uses TLS.
 func TestCSIMemory(t *testing.T) {
-	process.LeftToLong(t)
 	cluster := newNeighbours(t)
 	n := csiGuest(t, process.Up(t, t.TempDir()), Config{MemoryMiB: 3072, Programs: []string{"unshare"}, Args: []string{
 		"-netdev", "tap,id=cluster,script=no,downscript=no,ifname=" + cluster.name,

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -38,7 +40,7 @@ func csiGuest(t *testing.T, server *process.Role, cfg Config, programs ...string
 	for _, p := range programs {
 		cfg.Files["/bin/"+filepath.Base(p)] = filepath.Join(dir, filepath.Base(p))
 	}
-	build := exec.Command("go", append([]string{"build", "-o", dir}, programs...)...)
+	build := process.Online("go", append([]string{"build", "-o", dir}, programs...)...)
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build %v: %v\n%s", programs, err, out)
@@ -107,7 +109,6 @@ func (n *csiNode) create(name, use string) string {
 // TestCSI takes a volume through its life with real devices and mounts: a file system, growth while in
 // use, restarts of the driver, raw block volumes, the loss of the node, and many devices.
 func TestCSI(t *testing.T) {
-	process.LeftToLong(t, "host/csi", "host/attach", "cmd/firn/cli/csi.go", "test/guest/csi_keeper_test.go")
 	server := process.Up(t, t.TempDir())
 	var programs []string
 	if long {

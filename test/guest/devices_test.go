@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -12,7 +14,6 @@ import (
 
 // TestUnitWithRawDevice runs the package's unit, with its user and sandbox, on an emulated NVMe device.
 func TestUnitWithRawDevice(t *testing.T) {
-	process.LeftToLong(t, "deploy/systemd", "server/device")
 	cfg := systemdConfig(t, "firn.service")
 	cfg.MemoryMiB = 2048
 	cfg.Texts["/etc/passwd"] = "root:x:0:0::/root:/bin/sh\nfirn:x:70:70::/var/lib/firn:/bin/sh\n"

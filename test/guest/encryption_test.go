@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -42,7 +44,6 @@ const leftovers = "firn attach ls --json; ls /dev/firn; ls /dev/mapper | grep -v
 // TestEncryption takes encrypted volumes through their lives, with `firn attach` and with the driver for
 // Kubernetes. Then it searches the cluster's files for what was written.
 func TestEncryption(t *testing.T) {
-	process.LeftToLong(t, "host/attach", "cmd/firn/cli/attach.go")
 	udev, err := findPackage("udev")
 	if err != nil {
 		t.Fatal(err)

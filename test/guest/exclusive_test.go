@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -12,7 +14,6 @@ import (
 // volume, writes to it, and leaves. When the first machine goes on, nothing that it has in memory may
 // reach the volume.
 func TestPausedHostIsReplaced(t *testing.T) {
-	process.LeftToLong(t, "nbd", "host/attach", "gateway")
 	server := process.Up(t, t.TempDir(), "--volume", "vol=64M")
 	attach := "firn attach vol --exclusive --gateway " + inGuest(server.NBD)
 	a, b := storageGuest(t, Config{MemoryMiB: 640, CPUs: 1}), storageGuest(t, Config{MemoryMiB: 640, CPUs: 1})

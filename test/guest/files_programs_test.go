@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -198,7 +200,6 @@ select total, count(distinct seen) from counter, log`
 // TestProgramsOnSharedFiles lets two clients clone and build a repository, and write to the same SQLite
 // databases, while their server is lost. Afterwards a third client must find all of it, exactly once.
 func TestProgramsOnSharedFiles(t *testing.T) {
-	process.LeftToLong(t)
 	cluster := process.Up(t, t.TempDir())
 	cluster.Command("fs", "create", "home", "512M")
 	cfg := Config{CPUs: 1, Append: fewTranslations, Programs: []string{"git", "make", "tcc", "sqlite3"},

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -13,7 +15,6 @@ import (
 // through the cluster, the cluster reports on it, and .snapshots has yesterday's files, also for a
 // program that reads them while the server is killed.
 func TestFilesAsAService(t *testing.T) {
-	process.LeftToLong(t, "host/nfs", "deploy/systemd")
 	cluster := process.Up(t, t.TempDir())
 	cluster.Command("fs", "create", "home", "320M")
 	cfg := systemdConfig(t, "firn-fs@.service", "firn-fs-mount@.service")

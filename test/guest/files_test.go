@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -177,7 +179,6 @@ func (g *fileGuest) refused(command, want string) {
 // TestSharedFiles lets two clients write and lock while their server is lost in every way. No program
 // may see an error, no lock may be lost, and all that was confirmed must be there at the end.
 func TestSharedFiles(t *testing.T) {
-	process.LeftToLong(t, "host/nfs", "cmd/firn/cli/fs.go", "cmd/firn/cli/fs_mount.go", "cmd/firn/cli/fs_serve.go")
 	cluster := process.Up(t, t.TempDir(), "--volume", "other.fs=64M", "--tier", "file://"+t.TempDir(), "--memory", "0")
 	created := process.Try(t, process.Firn, "fs", "create", "home", "320M", "--quota", "200M", "--api", cluster.API)
 	if created.Exit != 0 || !strings.Contains(created.Stderr, "`firn volume set home.fs quota=none`") {

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -7,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/test/process"
 )
 
@@ -14,7 +17,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(process.Main(m)) }
 
 // long reports whether the long variants run.
-var long = process.Long
+var long = testtag.Long
 
 // inGuest translates an address on the host's loopback to the one that the guest uses.
 func inGuest(addr string) string { return HostAddr + addr[strings.LastIndex(addr, ":"):] }

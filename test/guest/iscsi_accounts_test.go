@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -24,7 +26,6 @@ func chapNode(target, user, secret, targetSecret string) string {
 // is logged in, a LUN is added and a secret changes. Logins with a wrong secret of either side must
 // fail.
 func TestKernelLogsIn(t *testing.T) {
-	process.LeftToLong(t, "iscsi", "gateway/targets")
 	const target, alice, changed, mutual, scan = "iqn.2026-11.io.firn:vms", "secret-of-alice", "another-of-alice",
 		"secret-of-target", "secret-of-scanner"
 	listen := process.Addr(t)

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -24,7 +26,6 @@ exec switch_root /newroot /bin/init
 // TestRootOnISCSI uses a root file system on a disk of the kernel's initiator. The guest is
 // installed, booted from that disk, written to, booted again, and verified.
 func TestRootOnISCSI(t *testing.T) {
-	process.LeftToLong(t)
 	listen := process.Addr(t)
 	server := process.Up(t, t.TempDir(), "--volume", "root=512M", "--iscsi", listen,
 		"--advertise-iscsi", inGuest(listen))

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -132,7 +134,6 @@ func (p *portals) owner(t testing.TB) int {
 // TestISCSITargetRestarted restarts the only gateway while a mounted XFS is being written. The
 // session must recover, and no data may be lost.
 func TestISCSITargetRestarted(t *testing.T) {
-	process.LeftToLong(t)
 	listen := process.Addr(t)
 	portal := inGuest(listen)
 	server := process.Up(t, t.TempDir(), "--volume", "vol=2G", "--iscsi", listen, "--advertise-iscsi", portal)

@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"strings"
 	"syscall"
+
+	"firn.io/firn/test/process"
 )
 
 // kernel is an unpacked Debian kernel package.
@@ -50,7 +52,7 @@ func findKernel(name string) (*kernel, error) {
 func findPackage(name string) (string, error) {
 	return cached(cmp.Or(kernelRoots[name], name), func(dir, to string) error {
 		err := fetchPackage(dir, name, to)
-		if err != nil && exec.Command("apt-get", "update").Run() == nil {
+		if err != nil && process.Online("apt-get", "update").Run() == nil {
 			err = fetchPackage(dir, name, to) // the machine's package lists were missing or old
 		}
 		if err != nil {
@@ -113,7 +115,7 @@ func fetchPackage(dir, name, root string) error {
 		return err
 	}
 	defer os.RemoveAll(work)
-	get := exec.Command("apt-get", "-o", "APT::Sandbox::User=root", "download", name)
+	get := process.Online("apt-get", "-o", "APT::Sandbox::User=root", "download", name)
 	get.Dir = work
 	if out, err := get.CombinedOutput(); err != nil {
 		return fmt.Errorf("apt-get download: %w\n%s", err, out)

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -12,7 +14,6 @@ import (
 // TestLateDisk boots a storage node whose disk is mounted with nofail, and appears only long after
 // the boot. The service must wait for it: until then, the folder below the mount point stays empty.
 func TestLateDisk(t *testing.T) {
-	process.LeftToLong(t)
 	dir := t.TempDir()
 	_, etcd := process.Etcd(t, filepath.Join(dir, "etcd"))
 	h := newHost(t)

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -11,7 +13,6 @@ import (
 // one over iSCSI, and waits while the gateway is killed and restarted. The machine does not notice.
 // It writes data, loses power, and must find all of the data when libvirt starts it again.
 func TestMachine(t *testing.T) {
-	process.LeftToLong(t, "docs/guide/howto/libvirt.md")
 	const page = "../../docs/guide/howto/libvirt.md"
 	listen := process.Addr(t)
 	server := process.Up(t, t.TempDir(), "--volume", "vm1=256M", "--volume", "vm2=256M", "--iscsi", listen)

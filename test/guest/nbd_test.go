@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -9,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/test/fio"
 	"firn.io/firn/test/process"
 )
@@ -133,17 +136,14 @@ func mib(n int) string { return strconv.Itoa(n) + "m" }
 
 // TestNBD runs everything that needs only one server, in one boot.
 func TestNBD(t *testing.T) {
-	process.LeftToLong(t, "nbd", "host/attach", "cmd/firn/cli/attach.go", "cmd/firn/cli/detach.go",
-		"test/guest/attach_test.go")
 	tryNBD(t, Config{CPUs: 4}, nil)
 }
 
 // TestNBDOnLinux612 runs the short variants of tests for which the driver and the block layer of
 // Debian 13 behave differently.
 func TestNBDOnLinux612(t *testing.T) {
-	process.LeftToLong(t)
 	long = false
-	defer func() { long = true }()
+	defer func() { long = testtag.Long }()
 	tryNBD(t, Config{Kernel: kernel612},
 		[]string{"discard", "resize", "restart", "partitions", "forsaken", "several", "adopt"})
 }

@@ -1,9 +1,10 @@
+//go:build system || long
+
 package guest
 
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -24,7 +25,7 @@ func debianWith(t testing.TB, name string, more ...string) string {
 	t.Helper()
 	include := strings.Join(append([]string{"systemd-sysv", "udev", "kmod", "e2fsprogs"}, more...), ",")
 	archive, err := cached(name, func(_, to string) error {
-		out, err := exec.Command("mmdebstrap", "--variant=minbase", "--include="+include,
+		out, err := process.Online("mmdebstrap", "--variant=minbase", "--include="+include,
 			"bookworm", to+".new.tar").CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("mmdebstrap: %w\n%s", err, out)
@@ -116,7 +117,6 @@ func (h *host) launch(script string) *process.Process {
 // was tried before. Then it upgrades, removes and purges the package, and installs it again. The
 // volume must outlive all of it.
 func TestPackage(t *testing.T) {
-	process.LeftToLong(t, "deploy/debian", "deploy/release", "deploy/licences", "deploy/etc", "deploy/systemd")
 	t.Parallel()
 	h := newHost(t)
 	packages(t, h.root)
@@ -198,7 +198,6 @@ func debianMachine(t *testing.T, qemuArgs ...string) (boot func() *Guest) {
 // TestPackageOnAServer does the same on a machine with systemd, which serves a volume to itself and
 // mounts it at boot.
 func TestPackageOnAServer(t *testing.T) {
-	process.LeftToLong(t)
 	boot := debianMachine(t)
 	g := boot()
 	g.Run("DEBIAN_FRONTEND=noninteractive apt-get install -y /firn.deb")

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -49,7 +51,6 @@ select count(*) as whole from pgbench_history having sum(delta) = all (array[(se
 // TestSnapshotsOfADatabase takes snapshots while pgbench uses a PostgreSQL in the guest. Each must pass
 // fsck, and recover to a database with all transactions that were committed before, and none in part.
 func TestSnapshotsOfADatabase(t *testing.T) {
-	process.LeftToLong(t)
 	versions, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres") // the pattern is valid
 	if len(versions) == 0 {
 		t.Fatal("PostgreSQL is missing: apt-get install postgresql")

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -36,7 +38,6 @@ func (s *cutServer) keepsByFUA() bool { return s.commands == 1 && !s.loses }
 
 // TestPowerCutsOnNVMe cuts the power during writes, and counts the commands for each batch.
 func TestPowerCutsOnNVMe(t *testing.T) {
-	process.LeftToLong(t)
 	const cuts = 2
 	servers := []*cutServer{
 		{name: "ext4", commands: 1},

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -12,7 +14,6 @@ import (
 // TestClusterOnRoCE runs three nodes on NVMe drives, and a gateway, with soft RoCE between them. fio verifies its
 // writes while each node is killed, and while the fabric goes down. etcd and fio run on the host.
 func TestClusterOnRoCE(t *testing.T) {
-	process.LeftToLong(t)
 	dir := t.TempDir()
 	firn, err := process.InstallUCX(process.Firn, dir)
 	if err != nil {

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -32,7 +34,6 @@ rdma link add rxe0 type rxe netdev fabric`)
 
 // TestSoftRoCE runs the tests of UCX, among them the suite of all transports and the test of Go's heap.
 func TestSoftRoCE(t *testing.T) {
-	process.LeftToLong(t)
 	program := filepath.Join(t.TempDir(), "rdma.test")
 	process.Run(t, "env", "CGO_ENABLED=1", "go", "test", "-vet=off", "-tags", "ucx", "-c", "-o", program,
 		"firn.io/firn/cluster/transport/rdma")

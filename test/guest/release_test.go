@@ -1,3 +1,5 @@
+//go:build long
+
 package guest
 
 import (
@@ -13,7 +15,6 @@ import (
 // lintian must find no fault in the packages. Then it installs the program with `go install`, in a
 // clone and by module path.
 func TestRelease(t *testing.T) {
-	process.LeftToLong(t)
 	dir := t.TempDir()
 	in := func(folder, script string) string {
 		t.Helper()
@@ -70,7 +71,6 @@ func TestRelease(t *testing.T) {
 
 // TestArm64 runs the program for arm64 by emulation: it writes to a volume, starts again, and reads.
 func TestArm64(t *testing.T) {
-	process.LeftToLong(t)
 	dir := t.TempDir()
 	process.Run(t, "env", "CGO_ENABLED=0", "GOARCH=arm64", "go", "build", "-o", dir+"/firn", "firn.io/firn/cmd/firn")
 	s := process.ServeBy(t, "qemu-aarch64-static", dir+"/firn", "up", "--json", "--data", dir+"/data",

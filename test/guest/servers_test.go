@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -87,7 +89,6 @@ done`
 // TestPackageInACluster grows the package's server to three below a mounted volume, and kills it. It then reboots,
 // leaves, is a client, and joins again. No file of the package is edited.
 func TestPackageInACluster(t *testing.T) {
-	process.LeftToLong(t)
 	others := newNeighbours(t)
 	boot := debianMachine(t, "-netdev", "tap,id=cluster,script=no,downscript=no,ifname="+others.name,
 		"-device", "virtio-net-pci,netdev=cluster,romfile=,mac="+clusterCard)
@@ -163,7 +164,6 @@ func TestPackageInACluster(t *testing.T) {
 // TestFilesWithTheClustersCertificates serves a file system on a member, beyond loopback, and mounts it as a client
 // that may only attach. Neither has a gateway or a certificate in its flags.
 func TestFilesWithTheClustersCertificates(t *testing.T) {
-	process.LeftToLong(t)
 	disk := filepath.Join(t.TempDir(), "disk")
 	process.Run(t, "mkfs.ext4", "-q", disk, "4G")
 	g := storageGuest(t, Config{MemoryMiB: 1536, Disks: []string{disk}, Modules: []string{"nfsd", "nfsv4"}})

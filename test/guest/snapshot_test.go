@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -13,7 +15,6 @@ import (
 // it and syncs each one. A snapshot must be what a power cut would leave: with all files that were
 // synced before, on a file system that its journal repairs.
 func TestSnapshotsOfAFileSystem(t *testing.T) {
-	process.LeftToLong(t, "nbd/attach", "host/attach", "gateway")
 	dir := t.TempDir()
 	server := process.Up(t, filepath.Join(dir, "data"), "--volume", "vol=128M")
 	g := storageGuest(t, Config{MemoryMiB: 640, CPUs: 1})

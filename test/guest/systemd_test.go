@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -130,7 +132,6 @@ func (g *Guest) powerOff() {
 // while its process is still running, and present again after the next boot. In the long variant,
 // synced data also survives a power failure.
 func TestReboot(t *testing.T) {
-	process.LeftToLong(t, "deploy/systemd", "host/attach", "cmd/firn/cli/attach.go")
 	server := process.Up(t, t.TempDir(), "--volume", "db=256M")
 	g := systemdGuest(t, inGuest(server.NBD))
 	g.awaitUnit("firn-attach@db.service")

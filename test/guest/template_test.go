@@ -1,3 +1,5 @@
+//go:build system || long
+
 package guest
 
 import (
@@ -41,7 +43,6 @@ poweroff -f
 // TestMachinesFromATemplate boots 20 machines, each from its own clone of one template. When all are up,
 // they write at the same time. Each must leave a clean file system with its own data.
 func TestMachinesFromATemplate(t *testing.T) {
-	process.LeftToLong(t)
 	const machines, booting = 20, 4 // emulated machines that boot together only slow each other down
 	dir := t.TempDir()
 	k, err := findKernel(cloudKernel)

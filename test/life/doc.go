@@ -8,5 +8,5 @@
 // principals_test.go hands steps to the holders of tokens, and knows what each may see and do.
 // sites_test.go adds a second cluster, and judges the standbys.
 //
-//	go test ./test/life -run TestSeeds -v -seed 17
+//	go test -tags system ./test/life -run TestSeeds -v -seed 17
 package life

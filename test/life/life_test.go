@@ -1,3 +1,5 @@
+//go:build system || long
+
 package life
 
 import (
@@ -12,19 +14,20 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/nbd/wire"
 	"firn.io/firn/test/process"
 )
 
 var (
 	seedList    = flag.String("seed", "", "run these seeds, separated by commas, instead of the fixed ones")
-	freshCount  = flag.Int("fresh", map[bool]int{true: 10}[process.Long], "how many fresh seeds to add")
+	freshCount  = flag.Int("fresh", testtag.Pick(0, 0, 10), "how many fresh seeds to add")
 	stepCount   = flag.Int("steps", 0, "steps of each run (default: those of its climate)")
 	firnPath    = flag.String("firn", "", "the program under test (default: built from this tree)")
 	releasePath = flag.String("release", "", "a build of "+faultyRelease+" (default: built from the history)")
 	goOn        = flag.Bool("go-on", false, "go on after violations that leave the model intact")
 	trace       = flag.Bool("trace", false, "print each step at once")
-	emptyTier   = flag.Bool("empty-tier", process.Long, "wait until the tier is empty, which takes up to 20 minutes")
+	emptyTier   = flag.Bool("empty-tier", testtag.Long, "wait until the tier is empty, which takes up to 20 minutes")
 	patience    = flag.Duration("patience", process.Patience, "how long to wait for what must come")
 )
 
@@ -173,7 +176,7 @@ func each(t *testing.T, seeds []uint64, run func(t *testing.T, seed uint64, idle
 	running.Wait()
 }
 
-// fixedSeeds are those of `make test`. They have no races.
+// fixedSeeds are those of `make test-system`. They have no races.
 var fixedSeeds = []uint64{10, 11, 12, 13, 111, 503}
 
 const seedsAtOnce = 4
@@ -216,7 +219,7 @@ func TestSeeds(t *testing.T) {
 			return
 		}
 		v := w.violations[0]
-		replay := fmt.Sprintf("go test ./test/life -run TestSeeds -v -seed %d -steps %d", seed, w.climate.steps)
+		replay := fmt.Sprintf("go test -tags system ./test/life -run TestSeeds -v -seed %d -steps %d", seed, w.climate.steps)
 		if *firnPath != "" {
 			replay += " -firn " + *firnPath
 		}

@@ -1,3 +1,5 @@
+//go:build long
+
 package life
 
 import (
@@ -21,7 +23,6 @@ var tellingSeeds = map[uint64]int{21: 45, 22: 12, 40: 5, 41: 60, 50: 55}
 func TestFindsTheFaultsOfARelease(t *testing.T) {
 	path := *releasePath
 	if path == "" {
-		process.LeftToLong(t)
 		path = process.Released(t, faultyRelease)
 	}
 	p := examine(t, path)

@@ -1,3 +1,5 @@
+//go:build system || long
+
 package life
 
 import (
@@ -11,8 +13,8 @@ import (
 // otherSite in a tour leads to the other cluster.
 const otherSite = "(other site)"
 
-// tour lists operations that must all find something to do, in this order. Random runs are too long for `make test`
-// before they get that far.
+// tour lists operations that must all find something to do, in this order. Random runs take too long before
+// they get that far.
 var tour = []string{
 	"volume set (policy)", "store rm", otherSite,
 	"volume follow", "(write to a standby)", "volume promote", otherSite,

@@ -130,7 +130,8 @@ func (m mutant) kill(dir string) error {
 	if out, err := output(dir, "git", "apply", "--index", "--whitespace=nowarn", m.patch); err != nil {
 		return fmt.Errorf("the patch does not apply: %w\n%s", err, out)
 	}
-	out, err := output(dir, "go", "test", "-count=1", "-vet=off", "-timeout", testLimit, "-run", "^"+m.test+"$", m.pkg)
+	out, err := output(dir, "go", "test", "-count=1", "-vet=off", "-trimpath", "-tags=system", "-timeout", testLimit,
+		"-run", "^"+m.test+"$", m.pkg)
 	switch {
 	case err == nil:
 		return fmt.Errorf("%s passes\n%s", m.test, out)

@@ -11,6 +11,17 @@ import (
 	"testing"
 )
 
+// NetworkVariable is set for a test that has a network namespace of its own. It holds the path of the machine's.
+const NetworkVariable = "FIRN_TEST_MACHINE_NETWORK"
+
+// Online is like exec.Command, for a program that downloads modules or packages. It runs in the machine's network.
+func Online(program string, args ...string) *exec.Cmd {
+	if network := os.Getenv(NetworkVariable); network != "" {
+		return exec.Command("nsenter", append([]string{"--net=" + network, program}, args...)...)
+	}
+	return exec.Command(program, args...)
+}
+
 // built returns the path of a program that is cached across test runs. folder names its subfolder in the
 // user's cache directory. If the program is missing, built calls build to create it there. Concurrent
 // callers wait for the build.
@@ -57,7 +68,7 @@ func Released(t testing.TB, commit string) string {
 			{"tar", "-C", source, "-xf", source + "/firn.tar"},
 			{"go", "build", "-C", source, "-o", filepath.Join(dir, "new"), "./cmd/firn"},
 		} {
-			if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
+			if out, err := Online(args[0], args[1:]...).CombinedOutput(); err != nil {
 				return fmt.Errorf("%s: %w\n%s", strings.Join(args, " "), err, out)
 			}
 		}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 )
 
@@ -20,7 +19,7 @@ const (
 func InstallCompose() (string, error) {
 	const name = "docker-compose"
 	return built(name+"-"+composeVersion, name, func(dir string) error {
-		download := exec.Command("go", "mod", "download", "-json", composeModule+"@"+composeVersion)
+		download := Online("go", "mod", "download", "-json", composeModule+"@"+composeVersion)
 		download.Dir = dir // run outside Firn's module, or its go.sum would get an entry
 		out, err := download.Output()
 		var module struct{ Dir, Error string }
@@ -28,7 +27,7 @@ func InstallCompose() (string, error) {
 			return fmt.Errorf("download %s@%s: %w\n%s", composeModule, composeVersion, errors.Join(err, jsonErr),
 				module.Error)
 		}
-		build := exec.Command("go", "build", "-o", filepath.Join(dir, name),
+		build := Online("go", "build", "-o", filepath.Join(dir, name),
 			"-ldflags", "-X "+composeModule+"/internal.Version="+composeVersion, "./cmd")
 		build.Dir, build.Env = module.Dir, append(os.Environ(), "CGO_ENABLED=0")
 		if out, err := build.CombinedOutput(); err != nil {

@@ -15,22 +15,33 @@ import (
 // Firn is the path of the program that Main has built.
 var Firn string
 
-// Main is for use in TestMain. It builds firn, runs the tests, and returns their exit status. Like a
-// release, the build has no cgo, even if the tests do for the race detector, and no DWARF, which would
-// take memory in guests.
-func Main(m *testing.M) int {
-	dir, err := os.MkdirTemp("", "firn-test-")
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
+// ProgramVariable is the environment variable by which test/run hands its build of firn to all tests.
+const ProgramVariable = "FIRN_TEST_PROGRAM"
+
+// Build builds firn. Like a release, it has no cgo, even if the tests do for the race detector, and no DWARF, which
+// would take memory in guests.
+func Build(path string) error {
+	build := exec.Command("go", "build", "-ldflags=-w", "-o", path, "firn.io/firn/cmd/firn")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		return fmt.Errorf("build firn: %w\n%s", err, out)
 	}
-	defer os.RemoveAll(dir)
-	Firn = filepath.Join(dir, "firn")
-	build := exec.Command("go", "build", "-ldflags=-w", "-o", Firn, "firn.io/firn/cmd/firn")
-	build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
-	if err := build.Run(); err != nil {
-		fmt.Fprintln(os.Stderr, "build firn:", err)
-		return 1
+	return nil
+}
+
+// Main is for use in TestMain. It provides Firn, runs the tests, and returns their exit status.
+func Main(m *testing.M) int {
+	if Firn = os.Getenv(ProgramVariable); Firn == "" {
+		dir, err := os.MkdirTemp("", "firn-test-")
+		if err == nil {
+			defer os.RemoveAll(dir)
+			Firn = filepath.Join(dir, "firn")
+			err = Build(Firn)
+		}
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			return 1
+		}
 	}
 	os.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin")
 	os.Setenv("FIRN_PROFILE", "none") // this machine may belong to a real cluster

@@ -77,7 +77,7 @@ func Launch(t testing.TB, program string, args ...string) *Process {
 		p.Kill()
 		if t.Failed() {
 			t.Logf("%s %s\nstdout:\n%s\nstderr:\n%s",
-				p.name, strings.Join(args, " "), p.Stdout.Tail(60), p.Stderr.Tail(60))
+				p.name, strings.Join(args, " "), p.Stdout, p.Stderr)
 		}
 	})
 	return p

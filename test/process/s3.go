@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path"
 	"path/filepath"
 	"testing"
@@ -32,7 +31,7 @@ func InstallMinIO() (string, error) { return install(minioModule, minioVersion) 
 func install(module, version string) (string, error) {
 	name := path.Base(module)
 	return built(name+"-"+version, name, func(dir string) error {
-		build := exec.Command("go", "install", module+"@"+version)
+		build := Online("go", "install", module+"@"+version)
 		build.Dir, build.Env = dir, append(os.Environ(), "GOBIN="+dir)
 		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("go install %s@%s: %w\n%s", module, version, err, out)

@@ -4,18 +4,18 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"testing"
 	"time"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // moveSeeds is how many seeds the tests of moves run.
 func moveSeeds() int {
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		return 20
 	}
 	return 1

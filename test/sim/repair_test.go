@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"firn.io/firn/cluster/coordinator"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -229,7 +229,7 @@ func TestQuarantineOutlivesARestart(t *testing.T) {
 // removed.
 func TestCrashesInARepair(t *testing.T) {
 	seeds := 1
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 20
 	}
 	for n := range seeds {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +18,7 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/control/rescue"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // disaster is a script that loses a majority. Its methods end the test at the first error.
@@ -31,7 +31,7 @@ type disaster struct {
 // rescueScript runs fn after some load, all of which every replica has. The long variant tries more seeds.
 func rescueScript(t *testing.T, o Options, fn func(d disaster)) {
 	seeds := 1
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 10
 	}
 	for range seeds {
@@ -337,7 +337,7 @@ func TestRescueAndTheOthersReturn(t *testing.T) {
 // The command dies and the survivor loses its power, one step later in each run.
 func TestRescueIsInterruptedAtEveryStep(t *testing.T) {
 	stride := 3
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		stride = 1
 	}
 	for at, finished := 1, false; !finished; at += stride {

@@ -11,6 +11,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	simnet "firn.io/firn/cluster/transport/sim"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // small returns the options of a small cluster for scripts, with a light load.
@@ -210,7 +211,7 @@ const (
 // A single fault causes a short stall and no replacement of replicas.
 func TestStallLimits(t *testing.T) {
 	seeds := []uint64{46}
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = append(seeds, 101, 102, 103)
 	}
 	for _, x := range []strike{

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"firn.io/firn/internal/testtag"
 )
 
 var seed = flag.Uint64("seed", 0, "the seed that TestSeed replays, with its log")
@@ -30,11 +32,11 @@ func options(seed uint64) Options {
 	return o
 }
 
-// fixedSeeds is how many seeds of TestSeeds are the same in every run: those of `make test`. Any
+// fixedSeeds is how many seeds of TestSeeds are the same in every run: those of `make test-system`. Any
 // further ones are drawn at random.
 const fixedSeeds = 50
 
-// seeds returns the number of seeds for TestSeeds: FIRN_SIM_SEEDS, or a small default.
+// seeds returns the number of seeds for TestSeeds: FIRN_SIM_SEEDS, or that of the build tag.
 func seeds(t *testing.T) int {
 	if s := os.Getenv("FIRN_SIM_SEEDS"); s != "" {
 		n, err := strconv.Atoi(s)
@@ -43,7 +45,7 @@ func seeds(t *testing.T) int {
 		}
 		return n
 	}
-	return 4
+	return testtag.Pick(4, fixedSeeds, 200)
 }
 
 func TestSeeds(t *testing.T) {

@@ -3,16 +3,17 @@ package sim
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"testing"
 	"time"
+
+	"firn.io/firn/internal/testtag"
 )
 
 // A single replica, as `firn up` starts with, goes through crashes and a full file system. No other
 // replica has the data that its disk might lose.
 func TestOneReplica(t *testing.T) {
 	seeds := 1
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		seeds = 20
 	}
 	for n := range seeds {

@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"os"
 	"sync"
 	"testing"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/testtag"
 )
 
 // Open returns a device of sizeBytes that reads as zero. The test's Cleanup closes it.
@@ -66,9 +66,9 @@ func Run(t *testing.T, open func(t testing.TB, sizeBytes int64) Tested) {
 	}
 }
 
-// long returns n, or more with FIRN_TEST_LONG=1.
+// long returns n, or more under the tag long.
 func long(n int) int {
-	if os.Getenv("FIRN_TEST_LONG") != "" {
+	if testtag.Long {
 		return n * 20
 	}
 	return n

@@ -1,0 +1,5 @@
+//go:build long
+
+package testtag
+
+const size = 2

@@ -1,0 +1,5 @@
+//go:build system && !long
+
+package testtag
+
+const size = 1

@@ -1,0 +1,32 @@
+//go:build system || long
+
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"firn.io/firn/test/process"
+)
+
+// The program in testdata/openapi gets its client from oapi-codegen, and validates with kin-openapi.
+func TestClientGeneratedFromOpenAPI(t *testing.T) {
+	generator, err := process.InstallOpenAPIGenerator()
+	dir := t.TempDir()
+	if err == nil {
+		err = os.CopyFS(dir, os.DirFS("testdata/openapi"))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := process.Up(t, t.TempDir())
+	base := "http://" + restCaller{s: s}.addr()
+	process.Run(t, generator, "-generate", "types,client", "-package", "main", "-response-type-suffix", "Reply",
+		"-o", filepath.Join(dir, "client.go"), base+"/v1/openapi.json")
+	// Not by process.Run, whose time limit a first build may exceed.
+	if out, err := process.Online("go", "-C", dir, "build", "-o", "life").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	t.Log(process.Run(t, filepath.Join(dir, "life"), base, doorToken(s, "boss", "admin", "*")))
+}
