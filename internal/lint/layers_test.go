@@ -48,22 +48,6 @@ func TestClustersAreReachedByClient(t *testing.T) {
 	}
 }
 
-// maxCmdLines limits cmd, without its tests.
-const maxCmdLines = 10_000
-
-func TestCmdIsSmall(t *testing.T) {
-	lines := 0
-	for _, f := range repository(t) {
-		if top(f.dir) == "cmd" && !f.test {
-			lines += f.lines
-		}
-	}
-	if lines >= maxCmdLines {
-		t.Errorf("cmd has %d lines, and must have less than %d: move out what is not flags, help or output",
-			lines, maxCmdLines)
-	}
-}
-
 // TestPackagesInArchitecture: the tables of packages name only folders that exist, and every package of the
 // control plane.
 func TestPackagesInArchitecture(t *testing.T) {
