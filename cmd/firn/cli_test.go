@@ -14,21 +14,21 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/internal/daemon"
 )
 
 // probe is a command that records its flags.
 func probe(args []string, environment map[string]string) (addr string, list []string, sure bool, err error) {
-	c := &console.Console{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}}
+	c := &term.Console{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}}
 	lookup := func(name string) (string, bool) { v, ok := environment[name]; return v, ok }
 	root := newRoot(c, lookup)
 	cmd := &cobra.Command{Use: "probe", RunE: func(*cobra.Command, []string) error { return nil }}
 	cmd.Flags().StringVar(&addr, "nbd-test", "default", "")
 	cmd.Flags().StringArrayVar(&list, "entry", nil, "")
 	cmd.Flags().BoolVar(&sure, "yes", false, "")
-	console.FlagOnly(cmd, "yes")
+	term.FlagOnly(cmd, "yes")
 	root.AddCommand(cmd)
 	root.SetArgs(append([]string{"probe"}, args...))
 	return addr, list, sure, root.ExecuteContext(context.Background())
@@ -160,7 +160,7 @@ func TestCommandLineErrors(t *testing.T) {
 		{"tier now x --api " + nobody, 6, "no answer"},
 	} {
 		var out, errs bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
+		con := &term.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
 		got := run(context.Background(), con, func(string) (string, bool) { return "", false }, strings.Fields(c.args))
 		if got != c.exit || !strings.Contains(errs.String(), c.text) || out.Len() > 0 {
 			t.Errorf("firn %s: exit %d, stderr %q, stdout %q; want %d and %q", c.args, got, errs.String(), out.String(),
@@ -171,7 +171,7 @@ func TestCommandLineErrors(t *testing.T) {
 
 // TestServers: only servers are started a second time, for more timer slack.
 func TestServers(t *testing.T) {
-	root := newRoot(&console.Console{}, os.LookupEnv)
+	root := newRoot(&term.Console{}, os.LookupEnv)
 	for args, want := range map[string]bool{
 		"up": true, "up --nodes 3": true, "--config up.yaml up": true, "--json gateway --id g": true,
 		"fs serve home": true, "fs mount home /mnt": true, "fs ls": false,
@@ -185,7 +185,7 @@ func TestServers(t *testing.T) {
 
 func TestHelpNamesEveryCommand(t *testing.T) {
 	var out bytes.Buffer
-	if code := run(context.Background(), &console.Console{Out: &out, Err: &out}, os.LookupEnv,
+	if code := run(context.Background(), &term.Console{Out: &out, Err: &out}, os.LookupEnv,
 		[]string{"--help"}); code != 0 {
 		t.Fatal(out.String())
 	}
@@ -201,7 +201,7 @@ func TestHelpNamesEveryCommand(t *testing.T) {
 func TestHelpNamesBothProtocols(t *testing.T) {
 	for _, args := range [][]string{{"--help"}, {"gateway", "--help"}} {
 		var out bytes.Buffer
-		run(context.Background(), &console.Console{Out: &out, Err: &out}, os.LookupEnv, args)
+		run(context.Background(), &term.Console{Out: &out, Err: &out}, os.LookupEnv, args)
 		first, _, _ := strings.Cut(out.String(), "\n\n")
 		if !strings.Contains(first, "NBD") || !strings.Contains(first, "iSCSI") {
 			t.Errorf("%v begins with\n%s", args, first)
@@ -227,7 +227,7 @@ func TestRefusedStartLeavesNothing(t *testing.T) {
 	} {
 		dir := filepath.Join(t.TempDir(), "new")
 		var out, errs bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
+		con := &term.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
 		code := run(t.Context(), con, func(string) (string, bool) { return "", false }, append(args, dir))
 		if code != 5 || !strings.Contains(errs.String(), flag+" "+taken.Addr().String()) {
 			t.Errorf("%s: exit %d, %s", args[0], code, errs.String())
@@ -252,7 +252,7 @@ func TestTooSmallDiskLeavesNothing(t *testing.T) {
 			"--disk", dir + "=511M"},
 	} {
 		var out, errs bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
+		con := &term.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
 		code := run(ctx, con, func(string) (string, bool) { return "", false }, args)
 		if code != 2 || !strings.Contains(errs.String(), "at least 512M") {
 			t.Errorf("%s: exit %d, %s", args[0], code, errs.String())
@@ -284,7 +284,7 @@ func TestAllTakenPortsAtOnce(t *testing.T) {
 			args = append(args, flag, at)
 		}
 		var out, errs bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
+		con := &term.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
 		code := run(t.Context(), con, func(string) (string, bool) { return "", false }, args)
 		for _, flag := range flags {
 			if code != 5 || !strings.Contains(errs.String(), flag+" "+at+": another process listens there") {
@@ -299,7 +299,7 @@ func TestUnusableFolder(t *testing.T) {
 	t.Parallel()
 	for _, dir := range []string{"/proc/my data", ""} {
 		var out, errs bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
+		con := &term.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
 		args := []string{"up", "--nbd", "127.0.0.1:0", "--api", "127.0.0.1:0", "--http", "", "--data", dir}
 		if code := run(t.Context(), con, func(string) (string, bool) { return "", false }, args); code != 2 ||
 			!strings.Contains(errs.String(), "cannot use --data '"+dir+"'") {
@@ -325,7 +325,7 @@ func TestVersionCommand(t *testing.T) {
 		{"--version", "firn version " + version()},
 	} {
 		var out, errs bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
+		con := &term.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
 		code := run(t.Context(), con, func(string) (string, bool) { return "", false }, strings.Fields(c.args))
 		if code != 0 || !strings.Contains(out.String(), c.want) || errs.Len() > 0 {
 			t.Errorf("firn %s: exit %d, %q, %q; want %q", c.args, code, out.String(), errs.String(), c.want)

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/client"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/complete"
 	"firn.io/firn/internal/textfmt"
@@ -21,7 +21,7 @@ const completeTime = time.Second
 
 // listNames returns the possible names, each with a description after a tab. The flags of cmd say
 // which gateway to ask.
-type listNames func(ctx context.Context, cmd *cobra.Command, r *console.Remote) ([]string, error)
+type listNames func(ctx context.Context, cmd *cobra.Command, r *term.Remote) ([]string, error)
 
 // completed lists the commands whose arguments are names that a gateway knows. The key is the command's path
 // without "firn". The value has one listNames for each argument. The last one repeats if the command's
@@ -104,7 +104,7 @@ var settingValues = []string{"quota=", "quota=none", "read-only=on", "read-only=
 	"backup=", "backup=none", "every=", "keep=", "keep=all", "group=", "group=none",
 	"iops=", "iops=none", "bandwidth=", "bandwidth=none"}
 
-func volumesOrSettings(ctx context.Context, cmd *cobra.Command, r *console.Remote) ([]string, error) {
+func volumesOrSettings(ctx context.Context, cmd *cobra.Command, r *term.Remote) ([]string, error) {
 	if slices.ContainsFunc(cmd.Flags().Args(), func(arg string) bool { return strings.Contains(arg, "=") }) {
 		return settingValues, nil
 	}
@@ -124,14 +124,14 @@ var (
 )
 
 func fromAPI(list func(context.Context, *client.Client) ([]string, error)) listNames {
-	return func(ctx context.Context, _ *cobra.Command, r *console.Remote) ([]string, error) {
+	return func(ctx context.Context, _ *cobra.Command, r *term.Remote) ([]string, error) {
 		return list(ctx, r.API())
 	}
 }
 
 // exportNames lists the exports over NBD, because the NBD address is the only address of a gateway that `firn
 // attach` knows.
-func exportNames(ctx context.Context, cmd *cobra.Command, r *console.Remote) (names []string, err error) {
+func exportNames(ctx context.Context, cmd *cobra.Command, r *term.Remote) (names []string, err error) {
 	gateways, err := cmd.Flags().GetStringSlice("gateway")
 	if err != nil || len(gateways) == 0 {
 		return nil, err
@@ -145,7 +145,7 @@ func exportNames(ctx context.Context, cmd *cobra.Command, r *console.Remote) (na
 }
 
 // completeNames makes shells complete the arguments of cmd and of all commands below it.
-func completeNames(cmd *cobra.Command, r *console.Remote, lookup func(string) (string, bool)) {
+func completeNames(cmd *cobra.Command, r *term.Remote, lookup func(string) (string, bool)) {
 	for _, sub := range cmd.Commands() {
 		completeNames(sub, r, lookup)
 	}
@@ -157,7 +157,7 @@ func completeNames(cmd *cobra.Command, r *console.Remote, lookup func(string) (s
 
 // nameCompletion completes the argument i of a command from lists[i]. If no gateway answers, there
 // are no completions, and no message either: it would appear in the middle of the command line.
-func nameCompletion(r *console.Remote, lookup func(string) (string, bool), lists []listNames,
+func nameCompletion(r *term.Remote, lookup func(string) (string, bool), lists []listNames,
 	files bool) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
 		then := cobra.ShellCompDirectiveNoFileComp
@@ -168,7 +168,7 @@ func nameCompletion(r *console.Remote, lookup func(string) (string, bool), lists
 		if strings.HasSuffix(strings.TrimRight(cmd.Use, "]"), "...") {
 			at = max(0, min(at, len(lists)-1))
 		}
-		if at >= len(lists) || lists[at] == nil || console.Configure(cmd, lookup) != nil {
+		if at >= len(lists) || lists[at] == nil || term.Configure(cmd, lookup) != nil {
 			return nil, then
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), completeTime)

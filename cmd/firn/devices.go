@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/server"
@@ -18,13 +18,13 @@ import (
 const notesHelp = "folder that remembers the raw devices of --disk, and which have failed"
 
 // newDisk adds the commands for this machine's raw devices to `firn disk`.
-func newDisk(r *console.Remote) *cobra.Command {
+func newDisk(r *term.Remote) *cobra.Command {
 	cmd := cli.Disk(r)
 	cmd.AddCommand(diskInspect(r.Console), diskWipe(r.Console), diskGrant(r.Console))
 	return cmd
 }
 
-func diskInspect(c *console.Console) *cobra.Command {
+func diskInspect(c *term.Console) *cobra.Command {
 	return &cobra.Command{
 		Use: "inspect DEVICE", Short: "Show what a raw device holds, without a node", Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -46,13 +46,13 @@ func diskInspect(c *console.Console) *cobra.Command {
 	}
 }
 
-func diskWipe(c *console.Console) *cobra.Command {
-	var consent console.Consent
+func diskWipe(c *term.Console) *cobra.Command {
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "wipe DEVICE", Short: "Destroy what a device holds, so that --disk takes it", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r, err := device.Wipe(args[0], consent.DryRun, func(r device.Report) error {
-				return c.Confirm(cmd.Context(), consent, console.Question{Word: path.Base(r.Device), Always: true,
+				return c.Confirm(cmd.Context(), consent, term.Question{Word: path.Base(r.Device), Always: true,
 					Items: []string{r.Holds}, Text: fmt.Sprintf("All data on %s (%s) will be lost for good. It holds:",
 						r.Device, units.FormatSize(r.SizeBytes))})
 			})
@@ -71,7 +71,7 @@ func diskWipe(c *console.Console) *cobra.Command {
 	return cmd
 }
 
-func diskGrant(c *console.Console) *cobra.Command {
+func diskGrant(c *term.Console) *cobra.Command {
 	cfg := server.DefaultNode()
 	cmd := &cobra.Command{
 		Use: "grant USER", Short: "Let a user open the raw devices of --disk", Args: cobra.ExactArgs(1),

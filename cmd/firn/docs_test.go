@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 // others lists flags in the docs that belong to other programs.
@@ -28,7 +28,7 @@ var others = map[string]string{
 // TestCommandsInDocs checks that each `firn` command on a page exists and has the flags shown, and
 // that each flag on a page exists in some command.
 func TestCommandsInDocs(t *testing.T) {
-	root := newRoot(&console.Console{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}},
+	root := newRoot(&term.Console{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}},
 		func(string) (string, bool) { return "", false })
 	flags := map[string][]*pflag.Flag{} // several commands may have a flag of that name
 	eachCommand(root, func(cmd *cobra.Command) {

@@ -9,7 +9,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -26,7 +26,7 @@ It works before Firn runs, and on a machine that only has clients. With --config
 checks what that node or gateway would use. The exit status is 0 unless
 something FAILs.`
 
-func newDoctor(r *console.Remote) *cobra.Command {
+func newDoctor(r *term.Remote) *cobra.Command {
 	cfg := doctor.Config{Version: version(),
 		Connect: func(addr string) (*client.Client, error) { return r.At(addr).Client() }}
 	var bundle bool
@@ -87,7 +87,7 @@ func writeFinding(w io.Writer, f doctor.Finding) {
 }
 
 // printVerdict sums a report up. It returns an error if a check has failed, unless a bundle was the aim.
-func printVerdict(c *console.Console, report doctor.Report) error {
+func printVerdict(c *term.Console, report doctor.Report) error {
 	warnings, failures := report.Count(doctor.Warn), report.Count(doctor.Fail)
 	err := c.Print(report, func(w io.Writer) {
 		switch {
@@ -103,7 +103,7 @@ func printVerdict(c *console.Console, report doctor.Report) error {
 		}
 	})
 	if err == nil && failures > 0 && report.Bundle == "" {
-		err = console.Shown(block.Errorf(block.Internal, "something failed"))
+		err = term.Shown(block.Errorf(block.Internal, "something failed"))
 	}
 	return err
 }

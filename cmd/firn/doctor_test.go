@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/server/doctor"
 )
 
@@ -15,7 +15,7 @@ func TestDoctorsExitStatus(t *testing.T) {
 		f := doctor.Finding{State: state, What: "\x1b[2Jthis", Remedy: "do that"}
 		var out strings.Builder
 		writeFinding(&out, f)
-		err := printVerdict(&console.Console{Out: &out, Err: &out}, doctor.Report{Findings: []doctor.Finding{f}})
+		err := printVerdict(&term.Console{Out: &out, Err: &out}, doctor.Report{Findings: []doctor.Finding{f}})
 		if api.ExitCode(err) != exit || !strings.Contains(out.String(), "this\n") ||
 			!strings.Contains(out.String(), "do that\n") || strings.Contains(out.String(), "\x1b") {
 			t.Errorf("%s: exit %d\n%s", state, api.ExitCode(err), out.String())

@@ -16,21 +16,21 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/configfile"
 	"firn.io/firn/internal/daemon"
 )
 
 func main() {
-	if serves(newRoot(console.System(), os.LookupEnv), os.Args[1:]) {
+	if serves(newRoot(term.System(), os.LookupEnv), os.Args[1:]) {
 		daemon.AllowSlack()
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	// After the first signal, the next one ends the process at once.
 	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, console.System(), os.LookupEnv, os.Args[1:]))
+	os.Exit(run(ctx, term.System(), os.LookupEnv, os.Args[1:]))
 }
 
 // serves reports whether args start a process that carries I/O.
@@ -41,7 +41,7 @@ func serves(root *cobra.Command, args []string) bool {
 }
 
 // run is the whole program. main and the tests call it.
-func run(ctx context.Context, c *console.Console, lookup func(string) (string, bool), args []string) int {
+func run(ctx context.Context, c *term.Console, lookup func(string) (string, bool), args []string) int {
 	c.Guard()
 	defer c.Close()
 	root := newRoot(c, lookup)
@@ -56,8 +56,8 @@ func run(ctx context.Context, c *console.Console, lookup func(string) (string, b
 	return api.ExitCode(err)
 }
 
-func newRoot(c *console.Console, lookup func(string) (string, bool)) *cobra.Command {
-	remote := &console.Remote{Console: c}
+func newRoot(c *term.Console, lookup func(string) (string, bool)) *cobra.Command {
+	remote := &term.Remote{Console: c}
 	root := &cobra.Command{
 		Use:   "firn",
 		Short: "Replicated block volumes over NBD and iSCSI",
@@ -74,7 +74,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, args []string) error {
 			defer remote.Locate(cmd.Context(), cmd.Flags())
-			return console.Configure(cmd, lookup)
+			return term.Configure(cmd, lookup)
 		},
 	}
 	root.PersistentFlags().String("config", "", "read flags from this YAML file")
@@ -99,7 +99,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 	root.InitDefaultCompletionCmd()
 	addAliases(root)
 	groupCommands(root)
-	console.Spell(root)
+	term.Spell(root)
 	onlySettingsAreConfigured(root)
 	usageIsInvalid(root)
 	helpIsOfCommands(root)
@@ -121,7 +121,7 @@ func usageIsInvalid(cmd *cobra.Command) {
 	} else if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
 			if err := check(cmd, args); err != nil {
-				return block.Errorf(block.Invalid, "%s; usage: %s", console.Human(err), cmd.UseLine())
+				return block.Errorf(block.Invalid, "%s; usage: %s", term.Human(err), cmd.UseLine())
 			}
 			return nil
 		}

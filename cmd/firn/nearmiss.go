@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 )
 
@@ -219,10 +219,10 @@ func flagError(cmd *cobra.Command, err error) error {
 		}
 		typed, _, _ := strings.Cut(cmp.Or(unknown.GetSpecifiedShortnames(), unknown.GetSpecifiedName()), "=")
 		if hint := flagHint(cmd, strings.ReplaceAll(strings.ToLower(typed), "_", "-")); hint != "" {
-			return block.Errorf(block.Invalid, "%s; %s", console.Human(err), hint)
+			return block.Errorf(block.Invalid, "%s; %s", term.Human(err), hint)
 		}
 	}
-	return block.Errorf(block.Invalid, "%s; see `%s --help`", console.Human(err), cmd.CommandPath())
+	return block.Errorf(block.Invalid, "%s; see `%s --help`", term.Human(err), cmd.CommandPath())
 }
 
 // volumeSettings lists what `firn volume set` takes as SETTING=VALUE.

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/seal"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -35,7 +35,7 @@ func writeObject(w io.Writer, v tier.ObjectView) {
 	}
 }
 
-func objectCommand(c *console.Console) *cobra.Command {
+func objectCommand(c *term.Console) *cobra.Command {
 	cmd := &cobra.Command{Use: "object", Short: "Look at the objects that hold cold data"}
 	cmd.AddCommand(&cobra.Command{
 		Use: "show URL", Short: "Read a cold object, check it and show what it holds", Args: cobra.ExactArgs(1),

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"firn.io/firn/cluster/node"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/test/process"
 	"firn.io/firn/tier"
 )
@@ -34,7 +34,7 @@ func TestObjectShow(t *testing.T) {
 	}
 	show := func(args ...string) (code int, out, errs string) {
 		var o, e bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &o, Err: &e}
+		con := &term.Console{In: strings.NewReader(""), Out: &o, Err: &e}
 		code = run(t.Context(), con, func(string) (string, bool) { return "", false },
 			append([]string{"object", "show"}, args...))
 		return code, o.String(), e.String()

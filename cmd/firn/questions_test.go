@@ -16,7 +16,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/control"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
@@ -109,7 +109,7 @@ func (d *desk) left(volume block.VolumeID) string {
 func (d *desk) expect(exit int, line, answer string, meanwhile func(), texts ...string) string {
 	d.Helper()
 	var out bytes.Buffer
-	c := &console.Console{In: &typist{meanwhile, strings.NewReader(answer + "\n")}, Out: &out, Err: &out,
+	c := &term.Console{In: &typist{meanwhile, strings.NewReader(answer + "\n")}, Out: &out, Err: &out,
 		InTerminal: answer != ""}
 	code := run(d.Context(), c, environment(map[string]string{"FIRN_API": d.api}), strings.Fields(line))
 	if code != exit || slices.ContainsFunc(texts, func(s string) bool { return !strings.Contains(out.String(), s) }) {
@@ -260,7 +260,7 @@ func TestQuestionsAtAnOlderGateway(t *testing.T) {
 
 // TestPatternsHaveDryRun also checks that -y works wherever --yes does.
 func TestPatternsHaveDryRun(t *testing.T) {
-	eachCommand(newRoot(&console.Console{}, environment(nil)), func(cmd *cobra.Command) {
+	eachCommand(newRoot(&term.Console{}, environment(nil)), func(cmd *cobra.Command) {
 		if (strings.Contains(cmd.Long, "wildcard") || cmd.Name() == "prune") && cmd.Flag("dry-run") == nil {
 			t.Errorf("%s has no --dry-run", cmd.CommandPath())
 		}

@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/server"
 )
 
@@ -22,12 +22,12 @@ func frontendFlags(cmd *cobra.Command, cfg *server.FrontendConfig, ssdDefault st
 		"HOST:PORT at which clients reach --nbd (default: its address, or this machine's)")
 	f.IntVar(&cfg.NBDConnections, "nbd-connections", cfg.NBDConnections,
 		"NBD connections to volumes that one host may have; each may take 2 MiB of memory")
-	console.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz, /metrics, the status page, the console and REST here")
+	term.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz, /metrics, the status page, the console and REST here")
 	f.StringVar(&cfg.Console.Cert, "http-cert", "", "PEM certificate for HTTPS on --http (default: the cluster's)")
 	f.StringVar(&cfg.Console.Key, "http-key", "", "PEM key of --http-cert")
 	f.StringVar(&cfg.Console.URL, "advertise-http", "",
 		"`URL` at which browsers reach --http, such as a proxy's (default: its address, or this machine's)")
-	console.TLSFlags(cmd.PersistentFlags(), &cfg.TLS)
+	term.TLSFlags(cmd.PersistentFlags(), &cfg.TLS)
 	f.StringSliceVar(&cfg.LocalUsers, "local-users", nil,
 		"`USERS` and @groups of this machine that are admins, such as root,firn,@firn; the others need grants (default all)")
 	nbdTLSFlags(f, &cfg.NBDTLS)
@@ -88,7 +88,7 @@ func rdmaFlags(f *pflag.FlagSet, cfg *server.RDMAConfig) {
 }
 
 func etcdFlags(f *pflag.FlagSet, cfg *server.EtcdConfig) {
-	console.ListVar(f, &cfg.Endpoints, "etcd", "", "etcd endpoints, separated by commas; may be repeated")
+	term.ListVar(f, &cfg.Endpoints, "etcd", "", "etcd endpoints, separated by commas; may be repeated")
 	f.StringVar(&cfg.TLS.CA, "etcd-cacert", "", "PEM authorities of etcd's certificate (default: the system's)")
 	f.StringVar(&cfg.TLS.Cert, "etcd-cert", "", "PEM certificate to show to etcd")
 	f.StringVar(&cfg.TLS.Key, "etcd-key", "", "PEM key of --etcd-cert")

@@ -9,7 +9,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/textfmt"
@@ -20,7 +20,7 @@ import (
 const indexCacheHelp = "memory for caching the indexes of all disks (default: 1/16 of the memory)"
 const indexJournalHelp = "faster overwrites on large disks; start once with =false before going back to 0.3.0"
 
-func newUp(c *console.Console) *cobra.Command {
+func newUp(c *term.Console) *cobra.Command {
 	cfg := server.DefaultUp()
 	cmd := &cobra.Command{
 		Use: "up", Short: "Run everything in one process: etcd, storage nodes and a gateway", Args: cobra.NoArgs,
@@ -37,7 +37,7 @@ func newUp(c *console.Console) *cobra.Command {
 	f.StringArrayVar(&cfg.Disks, "disk", nil,
 		"PATH[=SIZE]: a folder on its own disk, or a raw device, always for node 1; may be repeated (default: as before, or in --data)")
 	f.StringVar(&cfg.Adopt, "adopt", "", "after --data was lost, go on with the raw devices of this `CLUSTER`")
-	console.FlagOnly(cmd, "adopt")
+	term.FlagOnly(cmd, "adopt")
 	f.StringVar(&cfg.Join, "join", "", "join the cluster whose 'firn invite' has printed this `TOKEN`")
 	f.StringSliceVar(&cfg.Peers, "peers", nil, "form or join a cluster with the servers at these addresses or DNS names")
 	f.IntVar(&cfg.InitialServers, "initial-servers", cfg.InitialServers, "with --peers: how many servers a new cluster needs")
@@ -85,7 +85,7 @@ func newUp(c *console.Console) *cobra.Command {
 	return cmd
 }
 
-func newGateway(c *console.Console) *cobra.Command {
+func newGateway(c *term.Console) *cobra.Command {
 	cfg := server.DefaultGateway()
 	cmd := &cobra.Command{
 		Use: "gateway --id ID --data DIR --etcd URLS", Short: "Serve the cluster's volumes over NBD and iSCSI",
@@ -107,7 +107,7 @@ func newGateway(c *console.Console) *cobra.Command {
 	return cmd
 }
 
-func newNode(c *console.Console, r *console.Remote) *cobra.Command {
+func newNode(c *term.Console, r *term.Remote) *cobra.Command {
 	cfg := server.DefaultNode()
 	cmd := &cobra.Command{
 		Use: "node --id ID --disk DIR[=SIZE]... --etcd URLS", Short: "Store replicas; `node ls` lists the nodes, `node drain` empties one",
@@ -125,7 +125,7 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 	f.StringVar(&cfg.Advertise, "advertise", "",
 		"HOST:PORT at which others reach --listen (default: its address, or this machine's)")
 	rdmaFlags(f, &cfg.RDMA)
-	console.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz and /metrics here")
+	term.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz and /metrics here")
 	f.StringVar(&cfg.Zone, "zone", "", "failure zone: replicas are spread over zones")
 	replaceAfterFlag(f, &cfg.ReplaceAfter)
 	repairFlags(f, &cfg.Repair)
@@ -134,7 +134,7 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 	f.Var(&cfg.IndexCache, "index-cache", indexCacheHelp)
 	f.BoolVar(&cfg.IndexJournal, "index-journal", cfg.IndexJournal, indexJournalHelp)
 	tierFlags(f, &cfg.Tier)
-	console.TLSFlags(f, &cfg.TLS)
+	term.TLSFlags(f, &cfg.TLS)
 	serve(cmd, c, "info", []string{"id", "disk", "etcd"},
 		func(ctx context.Context, p server.Process) error { return cfg.Run(ctx, p) },
 		func(w io.Writer, s server.Started) { fmt.Fprintf(w, "node %d serves on %s", cfg.ID, s.Listen) })
@@ -147,13 +147,13 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 
 // serve makes cmd run a role, with level as the default of --log-level. The required flags must be set, on the
 // command line or elsewhere. describe tells of the role once it is ready.
-func serve(cmd *cobra.Command, c *console.Console, level string, required []string,
+func serve(cmd *cobra.Command, c *term.Console, level string, required []string,
 	run func(context.Context, server.Process) error, describe func(io.Writer, server.Started)) {
-	console.LogFlag(cmd, &level, level)
+	term.LogFlag(cmd, &level, level)
 	auditFile := cmd.Flags().String("audit-file", "",
 		"write the audit log to this `FILE`; -: standard error (default: the journal, or the log at level info)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		log, err := console.StartLog(c, level)
+		log, err := term.StartLog(c, level)
 		if err != nil {
 			return err
 		}
@@ -186,7 +186,7 @@ type readyView struct {
 }
 
 // printReady prints that a role is ready. text writes what comes before that.
-func printReady(c *console.Console, s server.Started, text func(io.Writer)) error {
+func printReady(c *term.Console, s server.Started, text func(io.Writer)) error {
 	v := readyView{true, s.Cluster.String(), s.NBD, s.ISCSI, s.API, s.HTTP, s.Listen, s.Volumes}
 	return c.Print(v, func(w io.Writer) {
 		text(w)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/internal/daemon"
 )
@@ -21,7 +21,7 @@ func TestCommandsWhileAGatewayWaitsForEtcd(t *testing.T) {
 	}
 	etcd := "http://" + accepttest.Refusing(t)
 	firn := func(ctx context.Context, out io.Writer, args string) int {
-		return run(ctx, &console.Console{In: strings.NewReader(""), Out: out, Err: out},
+		return run(ctx, &term.Console{In: strings.NewReader(""), Out: out, Err: out},
 			func(string) (string, bool) { return "", false },
 			strings.Fields(fmt.Sprintf("%s --api 127.0.0.1:%d", args, port)))
 	}

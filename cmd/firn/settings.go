@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 // settings lists the flags that may come from the environment or from --config in every command that has them.
@@ -25,7 +25,7 @@ func onlySettingsAreConfigured(cmd *cobra.Command) {
 	server := cmd.Flag("log-level") != nil
 	confine := func(f *pflag.Flag) {
 		if !slices.Contains(settings, f.Name) && f.Name != "config" && (!server || f.NoOptDefVal != "") {
-			console.FlagOnly(cmd, f.Name)
+			term.FlagOnly(cmd, f.Name)
 		}
 	}
 	cmd.Flags().VisitAll(confine)

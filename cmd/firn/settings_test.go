@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 // flagOf is one flag of one command.
@@ -31,7 +31,7 @@ func (f flagOf) variable() string {
 
 // ownFlags returns the flags of all commands. An inherited flag appears once.
 func ownFlags() (all []flagOf) {
-	eachCommand(newRoot(&console.Console{}, environment(nil)), func(cmd *cobra.Command) {
+	eachCommand(newRoot(&term.Console{}, environment(nil)), func(cmd *cobra.Command) {
 		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 			all = append(all, flagOf{strings.Fields(cmd.CommandPath())[1:], f})
 		})
@@ -47,7 +47,7 @@ func environment(values map[string]string) func(string) (string, bool) {
 func configured(t *testing.T, path, args []string, values map[string]string) (*cobra.Command, string, error) {
 	t.Helper()
 	var said bytes.Buffer
-	root := newRoot(&console.Console{Out: &said, Err: &said}, environment(values))
+	root := newRoot(&term.Console{Out: &said, Err: &said}, environment(values))
 	root.SetErr(&said)
 	cmd, _, err := root.Find(path)
 	if err != nil {
@@ -313,14 +313,14 @@ func TestNearMisses(t *testing.T) {
 		"volume rename v w -y":             "asks no question",
 	} {
 		var out, errs bytes.Buffer
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
+		con := &term.Console{In: strings.NewReader(""), Out: &out, Err: &errs}
 		code := run(context.Background(), con, environment(map[string]string{"FIRN_API": "nowhere"}),
 			strings.Fields(args))
 		if code == 0 || !strings.Contains(errs.String(), want) {
 			t.Errorf("firn %s: exit %d, %q; want %s", args, code, errs.String(), want)
 		}
 	}
-	root := newRoot(&console.Console{}, environment(nil))
+	root := newRoot(&term.Console{}, environment(nil))
 	for tried, right := range elsewhere {
 		for line := range strings.SplitSeq(right, "` or `firn ") {
 			if problem := checkCommand(root, strings.Fields(line)); problem != "" {

@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/seal"
 	"firn.io/firn/tier"
 )
 
-func storeKeyCommand(c *console.Console) *cobra.Command {
+func storeKeyCommand(c *term.Console) *cobra.Command {
 	cmd := &cobra.Command{Use: "store-key", Short: "Make and change the keys of encrypted backups and cold data",
 		Long: `With --store-key FILE, backups and cold data are encrypted before they leave the machine.
 To change a key, add the new one, give it to all servers and timers, and remove the old
@@ -38,12 +38,12 @@ one. Nothing is uploaded again, and no cluster is needed.`}
 			return withStoreKeys(cmd, c, args[0],
 				func(ctx context.Context, b *tier.KeyedBucket) error { return b.AddKeyFile(ctx, args[1]) })
 		}}
-	var consent console.Consent
+	var consent term.Consent
 	rm := &cobra.Command{Use: "rm URL FINGERPRINT", Short: "Remove a key from a store; --store-key names one that stays",
 		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id := seal.ID(strings.ToLower(strings.TrimSpace(args[1])))
-			if err := c.Confirm(cmd.Context(), consent, console.Question{Items: []string{string(id)},
+			if err := c.Confirm(cmd.Context(), consent, term.Question{Items: []string{string(id)},
 				Text: "Servers, timers and people with only this key will no longer open the store:"}); err != nil {
 				return err
 			}
@@ -57,7 +57,7 @@ one. Nothing is uploaded again, and no cluster is needed.`}
 }
 
 // withStoreKeys makes a change, unless that is nil, and prints the keys that the store has then.
-func withStoreKeys(cmd *cobra.Command, c *console.Console, url string,
+func withStoreKeys(cmd *cobra.Command, c *term.Console, url string,
 	change func(context.Context, *tier.KeyedBucket) error) error {
 	b, err := tier.OpenKeyed(url, cli.StoreKey(cmd))
 	if err != nil {

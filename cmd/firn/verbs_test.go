@@ -6,11 +6,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 func bareRoot() *cobra.Command {
-	return newRoot(&console.Console{}, func(string) (string, bool) { return "", false })
+	return newRoot(&term.Console{}, func(string) (string, bool) { return "", false })
 }
 
 func TestAliases(t *testing.T) {

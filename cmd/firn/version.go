@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 // release is the version of this source, or of the next release. Packages take their version from here, and
@@ -55,7 +55,7 @@ func build() buildView {
 
 func version() string { return build().Version }
 
-func versionCommand(c *console.Console) *cobra.Command {
+func versionCommand(c *term.Console) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Show the version, the commit and the Go that built it", Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

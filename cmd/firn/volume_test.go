@@ -10,7 +10,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/control"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
@@ -58,7 +58,7 @@ func TestRemovesWhatWasShown(t *testing.T) {
 	defer s.Serve(listener, nil, nil, func(error) {})()
 	rm := func(answer string, first func()) int {
 		var out bytes.Buffer
-		c := &console.Console{In: &typist{first, bytes.NewReader([]byte(answer))}, Out: &out, Err: &out,
+		c := &term.Console{In: &typist{first, bytes.NewReader([]byte(answer))}, Out: &out, Err: &out,
 			InTerminal: true}
 		code := run(context.Background(), c, os.LookupEnv,
 			[]string{"volume", "rm", "v", "--api", listener.Addr().String()})

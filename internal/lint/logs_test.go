@@ -104,7 +104,7 @@ func TestLoggersAreHandedDown(t *testing.T) {
 	}
 	for _, f := range repository(t) {
 		name := f.importName("log/slog")
-		if name == "" || f.path == "cmd/firn/console/daemon.go" {
+		if name == "" || f.path == "cmd/firn/term/daemon.go" {
 			continue
 		}
 		isSlog := func(x ast.Expr) (string, bool) {

@@ -7,14 +7,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
 
 // Access returns `firn access`.
-func Access(r *console.Remote) *cobra.Command {
+func Access(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "access", Short: "Say who may do what",
 		Long: `Say who may do what. A grant gives somebody a role for some volumes.
@@ -31,7 +31,7 @@ PATTERN  a volume's name or UUID, or the start of names and '*'`,
 }
 
 // changeAccess sends a change of the rules, and prints its warnings and then the text done.
-func changeAccess[Q any](cmd *cobra.Command, r *console.Remote, send clientMethod[Q, *api.AccessChange], request Q,
+func changeAccess[Q any](cmd *cobra.Command, r *term.Remote, send clientMethod[Q, *api.AccessChange], request Q,
 	done string, args ...any) error {
 	change, err := call(cmd.Context(), r, "changing the access rules", send, request)
 	if err != nil {
@@ -49,7 +49,7 @@ func grantOf(args []string) *api.Grant {
 	return &api.Grant{Who: args[0], Role: args[1], Pattern: append(args, string(authz.All))[2]}
 }
 
-func accessGrant(r *console.Remote) *cobra.Command {
+func accessGrant(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "grant WHO ROLE [PATTERN]", Short: "Give a role for some volumes, or for all", Args: cobra.RangeArgs(2, 3),
 		Example: "  firn access grant team-a owner 'team-a-*'\n  firn access grant user:alice admin",
@@ -61,7 +61,7 @@ func accessGrant(r *console.Remote) *cobra.Command {
 	}
 }
 
-func accessRevoke(r *console.Remote) *cobra.Command {
+func accessRevoke(r *term.Remote) *cobra.Command {
 	var req api.RevokeRequest
 	cmd := &cobra.Command{
 		Use: "revoke WHO [ROLE [PATTERN]]", Short: "Take back a grant, or shut somebody out",
@@ -90,7 +90,7 @@ mode; its grants stay for --undo. Connections that lose their right are closed.`
 
 const forceAdminHelp = "also if this shuts out you, or the last admin besides root"
 
-func accessLs(r *console.Remote) *cobra.Command {
+func accessLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the grants, and who is revoked", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -109,7 +109,7 @@ func accessLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-func accessCheck(r *console.Remote) *cobra.Command {
+func accessCheck(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "check WHO WHAT [VOLUME]", Short: "Explain why somebody may do something, or not",
 		Args: cobra.RangeArgs(2, 3),
@@ -125,15 +125,15 @@ monitor, administer or replicate for the cluster.`,
 				err = r.Print(JSON(v), func(w io.Writer) { fmt.Fprintln(w, v.Reason) })
 			}
 			if err == nil && !v.Allowed {
-				err = console.Shown(block.Errorf(block.Denied, "refused"))
+				err = term.Shown(block.Errorf(block.Denied, "refused"))
 			}
 			return err
 		},
 	}
 }
 
-func accessMode(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func accessMode(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "mode [open|report|enforce]", Short: "Show or set what happens without a grant",
 		Args: cobra.MaximumNArgs(1),
@@ -151,7 +151,7 @@ for what report has logged.`,
 					return r.Print(map[string]any{"mode": l.Mode, "suggestions": listOf(l.Suggestions)},
 						func(w io.Writer) { fmt.Fprintln(w, l.Mode+suggested(l)) })
 				}
-				if err := r.Confirm(cmd.Context(), consent, console.Question{Word: args[0], Text: fmt.Sprintf(
+				if err := r.Confirm(cmd.Context(), consent, term.Question{Word: args[0], Text: fmt.Sprintf(
 					"Whoever lacks a grant is cut off at once. Grants that `firn access mode` suggests: %d.",
 					len(l.Suggestions))}); err != nil {
 					return err
@@ -175,7 +175,7 @@ func suggested(l *api.AccessList) (text string) {
 	return text
 }
 
-func accessClients(r *console.Remote) *cobra.Command {
+func accessClients(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "clients", Short: "List the machines that have joined as clients", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/textfmt"
@@ -36,7 +36,7 @@ Without the key, nobody can read the volume, its snapshots or its backups.
 'firn detach NAME' detaches the volume.`
 
 // Attach returns `firn attach` and its subcommands.
-func Attach(c *console.Console) *cobra.Command {
+func Attach(c *term.Console) *cobra.Command {
 	o := attach.Options{Summary: web.Without}
 	var foreground bool
 	cmd := &cobra.Command{
@@ -46,7 +46,7 @@ func Attach(c *console.Console) *cobra.Command {
 			"  firn attach db --encrypt --key-file /etc/firn/db.key\n" +
 			"  firn attach db@monday   # a snapshot, read-only",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := console.StartLog(c, o.LogLevel)
+			log, err := term.StartLog(c, o.LogLevel)
 			if err != nil {
 				return err
 			}
@@ -73,7 +73,7 @@ func Attach(c *console.Console) *cobra.Command {
 		"logical block size of the device in bytes, 512 or 4096 (default: the volume's)")
 	flags.BoolVar(&o.Exclusive, "exclusive", false,
 		"keep all other hosts off the volume until this one detaches it, or has been gone for some seconds")
-	console.FlagOnly(cmd, "exclusive")
+	term.FlagOnly(cmd, "exclusive")
 	flags.DurationVar(&o.RequestTime, "request-time", 0,
 		"resend unanswered requests on a new connection after this long (default: never; 30s with several connections)")
 	flags.DurationVar(&o.DeadTime, "dead-time", 0, "fail requests after this long without a gateway; 0: they wait")
@@ -89,7 +89,7 @@ func Attach(c *console.Console) *cobra.Command {
 		"shell command that prints the key for --encrypt; $FIRN_VOLUME names the volume")
 	flags.BoolVar(&foreground, "foreground", false, "stay in the foreground, as under systemd")
 	flags.StringVar(&o.HTTP, "http", "", "serve /healthz, /readyz and /metrics of this attachment here; empty: nowhere")
-	console.LogFlag(cmd, &o.LogLevel, "info")
+	term.LogFlag(cmd, &o.LogLevel, "info")
 	runDirFlag(cmd.PersistentFlags(), &o.RunDir)
 	cmd.AddCommand(attachLs(c, &o.RunDir), attachUdev(c, &o.RunDir))
 	return cmd
@@ -113,7 +113,7 @@ func machineFlags(f *pflag.FlagSet, o *attach.MachineOptions) {
 	f.StringVar(&o.TLS.Key, "nbd-tls-key", "", "PEM key of --nbd-tls-cert")
 }
 
-func showAttached(c *console.Console, o attach.Options, v attach.View) error {
+func showAttached(c *term.Console, o attach.Options, v attach.View) error {
 	if v.Others != "" && !v.Exclusive {
 		fmt.Fprintf(c.Err, "firn: warning: volume %s is also in use by %s; a file system that both mount is lost (see --exclusive)\n",
 			v.Export, v.Others)
@@ -130,7 +130,7 @@ func showAttached(c *console.Console, o attach.Options, v attach.View) error {
 	return c.Print(v, func(w io.Writer) { fmt.Fprintln(w, v.Device) })
 }
 
-func attachLs(c *console.Console, dir *string) *cobra.Command {
+func attachLs(c *term.Console, dir *string) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the volumes that are attached on this machine", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -163,7 +163,7 @@ func attachNotes(v attach.View) string {
 }
 
 // attachUdev is used by the udev rule that Firn ships.
-func attachUdev(c *console.Console, dir *string) *cobra.Command {
+func attachUdev(c *term.Console, dir *string) *cobra.Command {
 	return &cobra.Command{
 		Use: "udev DEVICE", Short: "Print the volume of a device for udev", Args: cobra.ExactArgs(1), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
 )
 
@@ -15,7 +15,7 @@ func TestATemplateIsAnnounced(t *testing.T) {
 		var told strings.Builder
 		var v attach.View
 		v.Export, v.ReadOnly = export, true
-		err := showAttached(&console.Console{Out: io.Discard, Err: &told}, attach.Options{}, v)
+		err := showAttached(&term.Console{Out: io.Discard, Err: &told}, attach.Options{}, v)
 		if err != nil || strings.Contains(told.String(), "`firn volume clone debian NAME`") != want {
 			t.Errorf("%s: %q, %v", export, told.String(), err)
 		}

@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
 
 // Audit returns `firn audit`.
-func Audit(r *console.Remote) *cobra.Command {
+func Audit(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "audit", Short: "Show who has changed what, and who was refused", Args: cobra.NoArgs,
 		Example: "  firn audit --volume payroll\n  firn audit --kind refusal --since 1h",

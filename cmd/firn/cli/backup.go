@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
@@ -40,7 +40,7 @@ func storeAt(cmd *cobra.Command, url string) backup.Location {
 }
 
 // Backup returns `firn backup` with its subcommands.
-func Backup(r *console.Remote) *cobra.Command {
+func Backup(r *term.Remote) *cobra.Command {
 	var o backup.Options
 	all, every, bandwidth := false, backupPeriod{units.Never}, ""
 	cmd := &cobra.Command{
@@ -93,7 +93,7 @@ mounted, and nothing is stored. --full starts anew there.`,
 		"how often you make one, as `TIME` such as 1d: firn health warns when the next one is late by half of that")
 	cmd.Flags().BoolVar(&o.Full, "full", false, "store everything again, also in a store that has lost its backups")
 	cmd.Flags().StringVar(&bandwidth, "bandwidth", "none", "most bytes sent to the store a second, as `SIZE`")
-	console.FlagOnly(cmd, "all", "full", "bandwidth") // FIRN_BANDWIDTH is the limit of new volumes
+	term.FlagOnly(cmd, "all", "full", "bandwidth") // FIRN_BANDWIDTH is the limit of new volumes
 	ReachFlags(cmd, &o.Reach)
 	cmd.AddCommand(backupLs(r), backupVerify(r), backupPrune(r), backupRm(r))
 	cmd.AddCommand(backupServe(r, cmd), backupMount(r, cmd))
@@ -103,7 +103,7 @@ mounted, and nothing is stored. --full starts anew there.`,
 	return cmd
 }
 
-func backupAll(ctx context.Context, r *console.Remote, o backup.Options) error {
+func backupAll(ctx context.Context, r *term.Remote, o backup.Options) error {
 	made, err := backup.CreateAll(ctx, cluster(r), o, func(m *store.Manifest) {
 		if !r.JSON {
 			writeBackedUp(r.Out, m)
@@ -120,13 +120,13 @@ func backupAll(ctx context.Context, r *console.Remote, o backup.Options) error {
 }
 
 // cluster returns the gateways that the flags name, for work that runs in the command.
-func cluster(r *console.Remote) image.Remote {
+func cluster(r *term.Remote) image.Remote {
 	found, _ := r.Found() // the client's calls fail with the reason
 	return image.Remote{Client: r.API(), Found: found, Reporter: r}
 }
 
 // anyCluster is like cluster, for work that needs none. If the flags are unusable, the result has no client.
-func anyCluster(r *console.Remote) image.Remote {
+func anyCluster(r *term.Remote) image.Remote {
 	c, err := r.Client()
 	if err == nil {
 		_ = c.Close() // it has made no call

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/host/browse"
@@ -18,7 +18,7 @@ import (
 	store "firn.io/firn/tier/backup"
 )
 
-func backupServe(r *console.Remote, parent *cobra.Command) *cobra.Command {
+func backupServe(r *term.Remote, parent *cobra.Command) *cobra.Command {
 	var o browse.ServeOptions
 	cmd := &cobra.Command{
 		Use: "serve URL VOLUME", Short: "Offer a backup over NBD, read-only", Args: cobra.ExactArgs(2),
@@ -28,7 +28,7 @@ is fetched. No cluster is needed, and nothing is written to the store.`,
 	cmd.Flags().StringVar(&o.Listen, "listen", "127.0.0.1:0", "`HOST:PORT` or unix:PATH; port 0 is any free one")
 	cmd.Flags().StringSliceVar(&o.LocalUsers, "local-users", []string{"root"},
 		"the users and @groups of this machine that may connect beside you, or all")
-	console.FlagOnly(cmd, "listen")
+	term.FlagOnly(cmd, "listen")
 	return readsBackup(cmd, parent, &o.Choice, func([]string) error {
 		o.Insecure = r.TLS().Insecure
 		return browse.Serve(cmd.Context(), anyCluster(r), o, func(m *store.Manifest, uri string) error {
@@ -42,7 +42,7 @@ is fetched. No cluster is needed, and nothing is written to the store.`,
 	})
 }
 
-func backupMount(r *console.Remote, parent *cobra.Command) *cobra.Command {
+func backupMount(r *term.Remote, parent *cobra.Command) *cobra.Command {
 	var o browse.MountOptions
 	cmd := &cobra.Command{
 		Use: "mount URL VOLUME FOLDER", Short: "Mount the files of a backup, read-only", Args: cobra.ExactArgs(3),

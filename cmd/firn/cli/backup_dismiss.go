@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/internal/block"
 )
@@ -19,8 +19,8 @@ type dismissedView struct {
 	Snapshots []string `json:"snapshots"`
 }
 
-func backupDismiss(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func backupDismiss(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	var o backup.DismissOptions
 	cmd := &cobra.Command{
 		Use: "dismiss VOLUME [URL]", Short: "Forget a store that gets no more backups of a volume",
@@ -46,7 +46,7 @@ backups whose store is unknown. With --all and without VOLUME, do that for all v
 			}
 			if r.Asks(consent) {
 				o.Confirm = func(snapshots []string) error {
-					return r.Confirm(cmd.Context(), consent, console.Question{Items: snapshots,
+					return r.Confirm(cmd.Context(), consent, term.Question{Items: snapshots,
 						Text: "This removes these snapshots for good. The backups stay in their stores."})
 				}
 			}
@@ -66,7 +66,7 @@ backups whose store is unknown. With --all and without VOLUME, do that for all v
 		},
 	}
 	cmd.Flags().BoolVar(&o.All, "all", false, "for all volumes")
-	console.FlagOnly(cmd, "all")
+	term.FlagOnly(cmd, "all")
 	consent.RegisterWithDryRun(cmd)
 	return cmd
 }

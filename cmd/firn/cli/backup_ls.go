@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/internal/units"
 	store "firn.io/firn/tier/backup"
@@ -51,7 +51,7 @@ func viewEntry(e store.Entry) backupView {
 	return viewBackup(e.Manifest)
 }
 
-func backupLs(r *console.Remote) *cobra.Command {
+func backupLs(r *term.Remote) *cobra.Command {
 	withRemoved := false
 	cmd := &cobra.Command{
 		Use: "ls URL [VOLUME]", Short: "List the backups in an object store", Args: cobra.RangeArgs(1, 2),
@@ -72,12 +72,12 @@ cluster is needed. restore, verify and rm take the id of a backup in place of VO
 		},
 	}
 	cmd.Flags().BoolVar(&withRemoved, "removed", false, "also list removed backups that are not deleted yet")
-	console.FlagOnly(cmd, "removed")
+	term.FlagOnly(cmd, "removed")
 	return cmd
 }
 
 // printBackups prints the backups. It returns an error for each manifest that cannot be read.
-func printBackups(r *console.Remote, all []store.Entry) error {
+func printBackups(r *term.Remote, all []store.Entry) error {
 	_, bad := store.Manifests(all)
 	all = slices.DeleteFunc(all, func(e store.Entry) bool { return e.Err != nil })
 	slices.SortStableFunc(all, func(a, b store.Entry) int { return strings.Compare(a.Name(), b.Name()) })

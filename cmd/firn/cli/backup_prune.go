@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -36,7 +36,7 @@ func viewEntries(all []store.Entry) []backupView {
 }
 
 // printPruned prints what was done. keep is empty for `firn backup rm`. objects says which objects were deleted.
-func printPruned(r *console.Remote, done store.Pruned, keep string, dryRun bool, objects string) error {
+func printPruned(r *term.Remote, done store.Pruned, keep string, dryRun bool, objects string) error {
 	for _, text := range slices.Compact(done.Warnings) {
 		fmt.Fprintf(r.Err, "firn: %s\n", text)
 	}
@@ -69,8 +69,8 @@ func printPruned(r *console.Remote, done store.Pruned, keep string, dryRun bool,
 	})
 }
 
-func backupPrune(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func backupPrune(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	var keep, within []string
 	var now bool
 	cmd := &cobra.Command{
@@ -116,12 +116,12 @@ The keys must be allowed to delete objects. On a terminal, prune asks first.`,
 		"also keep all that were taken, or received by the store, within this `TIME`, such as 14d or 6m (months)")
 	cmd.Flags().BoolVar(&now, "now", false, "delete for good at once instead of a day later; works in a full store")
 	consent.RegisterWithDryRun(cmd)
-	console.FlagOnly(cmd, "keep", "keep-within", "now")
+	term.FlagOnly(cmd, "keep", "keep-within", "now")
 	return cmd
 }
 
-func pruneQuestion(keep store.Keep, going, erased []store.Entry) console.Question {
-	q := console.Question{Text: fmt.Sprintf("Each volume keeps its newest backup, and %s. These backups go:", keep)}
+func pruneQuestion(keep store.Keep, going, erased []store.Entry) term.Question {
+	q := term.Question{Text: fmt.Sprintf("Each volume keeps its newest backup, and %s. These backups go:", keep)}
 	fate := map[bool]string{true: "deleted for good now", false: "removed now, deleted a day later"}
 	for _, e := range going {
 		q.Items = append(q.Items, backup.Title(e)+": "+fate[backup.Among(erased, e)])
@@ -129,8 +129,8 @@ func pruneQuestion(keep store.Keep, going, erased []store.Entry) console.Questio
 	return q
 }
 
-func backupRm(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func backupRm(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	var o backup.RemoveOptions
 	cmd := &cobra.Command{
 		Use: "rm URL VOLUME [BACKUP...]", Short: "Delete some or all backups of a volume", Args: cobra.MinimumNArgs(2),
@@ -150,7 +150,7 @@ it learns that these backups are not lost.`,
 			}
 			o.Location, o.Volume, o.Backups, o.DryRun = storeAt(cmd, args[0]), args[1], args[2:], consent.DryRun
 			o.Confirm = func(url string, volume block.VolumeID, chosen []store.Entry) error {
-				q := console.Question{Text: "This deletes these backups for good:"}
+				q := term.Question{Text: "This deletes these backups for good:"}
 				if o.All {
 					q.Text = fmt.Sprintf("This deletes all that %s has of volume %s, for good:", url, volume)
 				}
@@ -172,6 +172,6 @@ it learns that these backups are not lost.`,
 	cmd.Flags().BoolVar(&o.Unpin, "unpin", false,
 		"also delete backups that a live restore or a standby has pinned; it loses what it has not copied")
 	consent.RegisterWithDryRun(cmd)
-	console.FlagOnly(cmd, "all", "force", "unpin")
+	term.FlagOnly(cmd, "all", "force", "unpin")
 	return cmd
 }

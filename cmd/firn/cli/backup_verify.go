@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
@@ -23,7 +23,7 @@ type verifiedView struct {
 	Error         string `json:"error,omitempty"`
 }
 
-func backupVerify(r *console.Remote) *cobra.Command {
+func backupVerify(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "verify URL [VOLUME]", Short: "Read and check everything that backups need", Args: cobra.RangeArgs(1, 2),
 		Long: `Read all objects that the backups need, or those of one volume or one backup, and check them
@@ -44,7 +44,7 @@ in the store, too, and 'firn health' learns of those that are lost or damaged.`,
 	}
 }
 
-func printVerified(r *console.Remote, found []store.Verified) error {
+func printVerified(r *term.Remote, found []store.Verified) error {
 	views := make([]verifiedView, len(found))
 	for i, v := range found {
 		views[i] = verifiedView{backupView: viewBackup(v.Manifest), DamagedChunks: v.Damaged}

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
@@ -61,14 +61,14 @@ func writeCache(w io.Writer, r *api.CacheResponse) {
 }
 
 // Cache returns `firn cache` with its subcommands.
-func Cache(r *console.Remote) *cobra.Command {
+func Cache(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "cache", Short: "Show, warm and drop what a gateway caches"}
 	r.Flags(cmd)
 	cmd.AddCommand(cacheStats(r), cacheDrop(r), cacheWarm(r))
 	return cmd
 }
 
-func cacheStats(r *console.Remote) *cobra.Command {
+func cacheStats(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Aliases: []string{"stats"}, Short: "Show what the gateway's cache holds, and how many reads it answers", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -77,7 +77,7 @@ func cacheStats(r *console.Remote) *cobra.Command {
 	}
 }
 
-func cacheDrop(r *console.Remote) *cobra.Command {
+func cacheDrop(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "drop [NAME]", Short: "Empty the gateway's cache, or drop one volume from it", Args: cobra.MaximumNArgs(1),
 		Long: `Empty the gateway's cache, or drop one volume from it. No data is lost: the next reads
@@ -118,7 +118,7 @@ type warmView struct {
 	Complete bool `json:"complete"`
 }
 
-func cacheWarm(r *console.Remote) *cobra.Command {
+func cacheWarm(r *term.Remote) *cobra.Command {
 	return jobCommand(r, &cobra.Command{
 		Use: "warm NAME", Short: "Read a volume's data into the gateway's cache", Args: cobra.ExactArgs(1),
 		Long: `Read a volume's data into the gateway's cache, starting at the beginning, until all data

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/progress"
 )
 
@@ -17,13 +17,13 @@ import (
 type clientMethod[Q, A any] = func(context.Context, Q, ...grpc.CallOption) (A, error)
 
 // call sends one request. On a terminal it shows what it is waiting for, if that takes long.
-func call[Q, A any](ctx context.Context, r *console.Remote, what string, send clientMethod[Q, A],
+func call[Q, A any](ctx context.Context, r *term.Remote, what string, send clientMethod[Q, A],
 	request Q) (A, error) {
 	return progress.Call(ctx, r, what, send, request)
 }
 
 // ask sends the only request of a command, and prints the answer: as it is with --json, and otherwise with text.
-func ask[Q any, A proto.Message](cmd *cobra.Command, r *console.Remote, what string, send clientMethod[Q, A],
+func ask[Q any, A proto.Message](cmd *cobra.Command, r *term.Remote, what string, send clientMethod[Q, A],
 	request Q, text func(io.Writer, A)) error {
 	answer, err := call(cmd.Context(), r, what, send, request)
 	if err != nil {
@@ -33,7 +33,7 @@ func ask[Q any, A proto.Message](cmd *cobra.Command, r *console.Remote, what str
 }
 
 // callByID is call for a volume that was looked up before. A rename meanwhile changes nothing (O4).
-func callByID[Q, A any](ctx context.Context, r *console.Remote, what string, send clientMethod[Q, A], v *api.Volume,
+func callByID[Q, A any](ctx context.Context, r *term.Remote, what string, send clientMethod[Q, A], v *api.Volume,
 	request func(name string) Q) (response A, err error) {
 	err = r.Waiting(ctx, what, func(ctx context.Context) error {
 		return r.API().ByID(ctx, v, func(name string) (err error) {

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"io"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/locate"
 )
 
-func joinAsClient(ctx context.Context, r *console.Remote, join func(context.Context) (locate.Enrolled, error)) error {
+func joinAsClient(ctx context.Context, r *term.Remote, join func(context.Context) (locate.Enrolled, error)) error {
 	var v locate.Enrolled
 	if err := r.Waiting(ctx, "joining the cluster", func(ctx context.Context) (err error) {
 		v, err = join(ctx)
@@ -24,9 +24,9 @@ func joinAsClient(ctx context.Context, r *console.Remote, join func(context.Cont
 }
 
 // leaveAsClient reports whether the machine was a client.
-func leaveAsClient(ctx context.Context, r *console.Remote, consent console.Consent) (was bool, _ error) {
+func leaveAsClient(ctx context.Context, r *term.Remote, consent term.Consent) (was bool, _ error) {
 	dir, err := attach.Unenroll(ctx, r.Search, attach.DefaultRunDir, func(dir string) error {
-		return r.Confirm(ctx, consent, console.Question{Text: "This deletes the client's certificate in " + dir + "."})
+		return r.Confirm(ctx, consent, term.Question{Text: "This deletes the client's certificate in " + dir + "."})
 	})
 	if dir == "" {
 		return false, err

@@ -3,7 +3,7 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/csi"
 )
 
@@ -18,7 +18,7 @@ keeps the devices connected. They go on working while the driver is stopped. In 
 container, use --external-keeper: I/O over TLS and to shared files needs the keeper.`
 
 // CSI returns `firn csi`. version is that of the program.
-func CSI(r *console.Remote, version string) *cobra.Command {
+func CSI(r *term.Remote, version string) *cobra.Command {
 	cfg := csi.Config{Version: version}
 	var level string
 	cmd := &cobra.Command{
@@ -26,7 +26,7 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 		Example: "  firn csi --controller --endpoint unix:///csi/csi.sock --api gw1:7400\n" +
 			"  firn csi --node --endpoint unix:///csi/csi.sock --gateway gw1:10809,gw2:10809",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := console.StartLog(r.Console, level)
+			log, err := term.StartLog(r.Console, level)
 			if err != nil {
 				return err
 			}
@@ -45,19 +45,19 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 	cmd.Flags().StringVar(&cfg.NodeName, "node-name", "", "this node's name in Kubernetes")
 	cmd.Flags().Int64Var(&cfg.MaxVolumes, "max-volumes", 0, "volumes on this node; 0: automatic; -1: any")
 	cmd.Flags().BoolVar(&cfg.RegisteredOnly, "registered-only", false, "refuse nodes that have not registered")
-	console.LogFlag(cmd, &level, "info")
+	term.LogFlag(cmd, &level, "info")
 	machineFlags(cmd.Flags(), &cfg.Machine)
 	cmd.AddCommand(csiDeviceDaemon(r.Console))
 	r.Flags(cmd)
 	return cmd
 }
 
-func csiDeviceDaemon(c *console.Console) *cobra.Command {
+func csiDeviceDaemon(c *term.Console) *cobra.Command {
 	var standalone bool
 	cmd := &cobra.Command{
 		Use: "keeper DIR", Short: "Keep the devices of this machine connected", Args: cobra.ExactArgs(1), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := console.StartLog(c, "info")
+			log, err := term.StartLog(c, "info")
 			if err != nil {
 				return err
 			}

@@ -12,7 +12,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 const deploy = "../../../deploy/kubernetes"
@@ -44,7 +44,7 @@ type pod struct {
 // TestManifests: the driver has the flags that the plain manifests give it. test/kubernetes compares
 // those with the chart.
 func TestManifests(t *testing.T) {
-	command := CSI(&console.Remote{Console: &console.Console{}}, "")
+	command := CSI(&term.Remote{Console: &term.Console{}}, "")
 	for _, name := range []string{"driver.yaml", "snapshots.yaml"} {
 		text, err := os.ReadFile(filepath.Join(deploy, name))
 		if err != nil {
@@ -82,7 +82,7 @@ func checkPod(t *testing.T, name string, p pod) {
 	}
 	for _, c := range p.Containers {
 		if c.Name == "firn" {
-			command, args, err := CSI(&console.Remote{Console: &console.Console{}}, "").Find(c.Args[1:])
+			command, args, err := CSI(&term.Remote{Console: &term.Console{}}, "").Find(c.Args[1:])
 			err = errors.Join(err, command.ParseFlags(args), command.ValidateArgs(command.Flags().Args()))
 			if err != nil || c.Args[0] != "csi" {
 				t.Errorf("%s: firn %v: %v", name, c.Args, err)

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/internal/progress"
 )
@@ -22,10 +22,10 @@ type detachedView struct {
 
 // Detach returns `firn detach`, which detaches a device of this machine, or a volume from its
 // gateway.
-func Detach(r *console.Remote) *cobra.Command {
+func Detach(r *term.Remote) *cobra.Command {
 	var force, flushOnly bool
 	var runDir string
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "detach NAME|DEVICE", Short: "Detach a device of this machine, or a volume from its gateway",
 		Args: cobra.ExactArgs(1),
@@ -46,7 +46,7 @@ stopped serving.`,
 				return attach.FlushInherited(args[0])
 			}
 			if force {
-				if err := r.Confirm(cmd.Context(), consent, console.Question{Text: "This cuts off all that use " +
+				if err := r.Confirm(cmd.Context(), consent, term.Question{Text: "This cuts off all that use " +
 					args[0] + ". Data that they have not yet written are lost."}); err != nil {
 					return err
 				}
@@ -78,7 +78,7 @@ stopped serving.`,
 		"detach even if there are clients (they are cut off) or the gateway does not answer")
 	cmd.Flags().BoolVar(&flushOnly, attach.FlushFlag, false, "only write the dirty pages of inherited files")
 	cmd.Flags().Lookup(attach.FlushFlag).Hidden = true
-	console.FlagOnly(cmd, "force", attach.FlushFlag)
+	term.FlagOnly(cmd, "force", attach.FlushFlag)
 	runDirFlag(cmd.Flags(), &runDir)
 	consent.Register(cmd)
 	r.Flags(cmd)

@@ -13,12 +13,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/units"
 )
 
-func snapshotDiff(r *console.Remote) *cobra.Command {
+func snapshotDiff(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "diff VOLUME@OLDER VOLUME@NEWER", Short: "List what has changed between two snapshots",
 		Args: cobra.ExactArgs(2),
@@ -38,7 +38,7 @@ Whoever has a copy of the older one can copy these ranges to get the newer one.
 
 // diffPrinter prints changes as they arrive, because there may be more than memory can hold.
 type diffPrinter struct {
-	*console.Remote
+	*term.Remote
 	out   *bufio.Writer
 	begun time.Time
 	// last is the pending change. It is not printed yet, because the next answer may extend it.

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -31,7 +31,7 @@ type drainView struct {
 }
 
 // NodeDrain returns `firn node drain`, without the flags that select a gateway.
-func NodeDrain(r *console.Remote) *cobra.Command {
+func NodeDrain(r *term.Remote) *cobra.Command {
 	req := &api.DrainRequest{}
 	return drain(r, req, &cobra.Command{
 		Use: "drain ID", Short: "Move all replicas of a node to others", Args: cobra.ExactArgs(1),
@@ -48,7 +48,7 @@ node that is down are made anew from the others.`,
 }
 
 // Disk returns `firn disk` with its subcommands.
-func Disk(r *console.Remote) *cobra.Command {
+func Disk(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "disk", Short: "Scrub, empty, remove, inspect and wipe disks"}
 	r.Flags(cmd)
 	cmd.AddCommand(diskScrub(r))
@@ -67,9 +67,9 @@ status' shows what moves and how long it takes.`,
 	return cmd
 }
 
-func diskRm(r *console.Remote) *cobra.Command {
+func diskRm(r *term.Remote) *cobra.Command {
 	req := &api.RemoveDiskRequest{}
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rm ID", Short: "Forget a disk that will never return", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -94,7 +94,7 @@ func diskRm(r *console.Remote) *cobra.Command {
 
 // drain adds to cmd the behavior and flags that `node drain` and `disk drain` share. cmd's PreRunE
 // completes req.
-func drain(r *console.Remote, req *api.DrainRequest, cmd *cobra.Command) *cobra.Command {
+func drain(r *term.Remote, req *api.DrainRequest, cmd *cobra.Command) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		answer, err := call(cmd.Context(), r, "asking the cluster", r.API().Admin.Drain, req)
 		if err != nil {
@@ -126,7 +126,7 @@ func (v drainView) write(w io.Writer, req *api.DrainRequest) {
 }
 
 // NodeRm returns `firn node rm`, without the flags that select a gateway.
-func NodeRm(r *console.Remote) *cobra.Command {
+func NodeRm(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm ID", Short: "Forget a node that is stopped and empty", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

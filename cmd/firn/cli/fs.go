@@ -12,7 +12,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/image"
 	"firn.io/firn/host/nfs"
 	"firn.io/firn/host/remote"
@@ -21,7 +21,7 @@ import (
 )
 
 // FS returns `firn fs` with its subcommands.
-func FS(r *console.Remote) *cobra.Command {
+func FS(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "fs", Short: "Create, serve and mount file systems that many hosts share",
 		Long: `A file system is XFS on the volume NAME.fs. One machine serves it over NFS 4.2, and
@@ -42,7 +42,7 @@ Between machines, serve and mount also need --tls-cert, --tls-key and --tls-ca, 
 }
 
 // clusterOf returns the access to the admin API that the flags describe.
-func clusterOf(r *console.Remote) remote.Cluster {
+func clusterOf(r *term.Remote) remote.Cluster {
 	connect := func(addr string) (*client.Client, error) {
 		if addr == "" {
 			return r.Client() // not of a copy, which would read the certificates again
@@ -65,7 +65,7 @@ func fsViewOf(v *api.Volume) fsView {
 	return fsView{nfs.NameOf(v), JSON(v), v}
 }
 
-func fsLs(r *console.Remote) *cobra.Command {
+func fsLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the file systems", Args: cobra.NoArgs,
 		Long: `List the file systems: the volumes whose names end in .fs. Their contents are not read.
@@ -94,7 +94,7 @@ A server refuses a volume that 'firn fs create' has not made, and leaves it as i
 	}
 }
 
-func fsGrow(r *console.Remote) *cobra.Command {
+func fsGrow(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "resize NAME SIZE", Short: "Grow a file system, also while it is in use", Args: cobra.ExactArgs(2),
 		Long: "Grow the volume of a file system. Its server follows within seconds. XFS cannot shrink.\n\n" +
@@ -126,7 +126,7 @@ func fsGrow(r *console.Remote) *cobra.Command {
 }
 
 // fsRm returns `firn fs rm`, which is `firn volume rm` but takes the name of a file system.
-func fsRm(r *console.Remote) *cobra.Command {
+func fsRm(r *term.Remote) *cobra.Command {
 	volume := Volume(r)
 	all := volume.Commands()
 	cmd := all[slices.IndexFunc(all, func(c *cobra.Command) bool { return c.Name() == "rm" })]
@@ -142,7 +142,7 @@ for a day. Unmount the file system everywhere and stop its servers first.`
 	return cmd
 }
 
-func fsCreate(r *console.Remote) *cobra.Command {
+func fsCreate(r *term.Remote) *cobra.Command {
 	var volume Creation
 	o := nfs.CreateOptions{Filling: image.Filling{What: "creation"}}
 	cmd := &cobra.Command{
@@ -186,7 +186,7 @@ An existing volume is never formatted.
 	}
 	volume.Register(cmd)
 	FillFlags(cmd, &o.Filling)
-	console.ListVar(cmd.Flags(), &o.Schedule, "snapshots", nfs.DefaultSchedule,
+	term.ListVar(cmd.Flags(), &o.Schedule, "snapshots", nfs.DefaultSchedule,
 		"how many snapshots to keep in the folder "+nfs.SnapshotDir+": hourly, daily, weekly and monthly ones, or none")
 	return cmd
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/nfs"
 )
 
@@ -18,7 +18,7 @@ and learns the others from it.
 The relay ends when the file system is unmounted. If it was killed, programs wait until
 the same command is run again.`
 
-func fsMount(r *console.Remote) *cobra.Command {
+func fsMount(r *term.Remote) *cobra.Command {
 	c := r.Console
 	var o nfs.MountOptions
 	var foreground bool
@@ -29,7 +29,7 @@ func fsMount(r *console.Remote) *cobra.Command {
 			"    --tls-cert web1.pem --tls-key web1.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.Name, o.Dir, o.UseAPI = args[0], args[1], cmd.Flags().Changed("api")
-			log, err := console.StartLog(c, o.LogLevel)
+			log, err := term.StartLog(c, o.LogLevel)
 			if err != nil {
 				return err
 			}
@@ -49,11 +49,11 @@ func fsMount(r *console.Remote) *cobra.Command {
 	cmd.Flags().DurationVar(&o.Wait, "wait", 0, "how long to keep trying if no machine serves at first")
 	cmd.Flags().BoolVar(&foreground, "foreground", false,
 		"run the relay in the foreground, and unmount at SIGTERM, as under systemd")
-	console.LogFlag(cmd, &o.LogLevel, "info")
+	term.LogFlag(cmd, &o.LogLevel, "info")
 	return cmd
 }
 
-func showMounted(c *console.Console, v nfs.Mounted) error {
+func showMounted(c *term.Console, v nfs.Mounted) error {
 	return c.Print(v, func(w io.Writer) {
 		if v.PID == 0 {
 			fmt.Fprintf(w, "%s is mounted on %s already; to change its servers or options, unmount it first\n",
@@ -67,9 +67,9 @@ func showMounted(c *console.Console, v nfs.Mounted) error {
 	})
 }
 
-func fsUmount(c *console.Console) *cobra.Command {
+func fsUmount(c *term.Console) *cobra.Command {
 	var force bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "umount FOLDER", Short: "Unmount a file system", Args: cobra.ExactArgs(1),
 		Long: `Unmount a file system; its relay then ends by itself. umount(8) does the same. If no
@@ -77,7 +77,7 @@ server will come back, --force makes the requests that wait fail, and loses what
 programs have not synced.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			confirm := func(v nfs.Mounted) error {
-				return c.Confirm(cmd.Context(), consent, console.Question{Text: "This unmounts " + v.Name + " from " +
+				return c.Confirm(cmd.Context(), consent, term.Question{Text: "This unmounts " + v.Name + " from " +
 					v.Path + " at once. Data that have not reached its server are lost."})
 			}
 			v, err := nfs.Unmount(cmd.Context(), args[0], force, confirm, c)
@@ -88,7 +88,7 @@ programs have not synced.`,
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "unmount even if it is in use; requests that wait fail")
-	console.FlagOnly(cmd, "force")
+	term.FlagOnly(cmd, "force")
 	consent.Register(cmd)
 	return cmd
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/nfs"
 	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/textfmt"
@@ -28,7 +28,7 @@ find it, 'firn health' watch it, and the folder .snapshots show the volume's sna
 
 Each file system needs its own 'firn fs serve', and on one machine its own port.`
 
-func fsServe(r *console.Remote) *cobra.Command {
+func fsServe(r *term.Remote) *cobra.Command {
 	var o nfs.ServeOptions
 	var level string
 	cmd := &cobra.Command{
@@ -37,7 +37,7 @@ func fsServe(r *console.Remote) *cobra.Command {
 		Example: "  firn fs serve home --listen :7420 --gateway gw1:10809,gw2:10809 --api gw1:7400 \\\n" +
 			"    --tls-cert fs1.pem --tls-key fs1.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := console.StartLog(r.Console, level)
+			log, err := term.StartLog(r.Console, level)
 			if err != nil {
 				return err
 			}
@@ -49,7 +49,7 @@ func fsServe(r *console.Remote) *cobra.Command {
 	cmd.Flags().StringVar(&o.Advertise, "advertise", "",
 		"address at which hosts reach --listen (default: its host, or this machine's name)")
 	machineFlags(cmd.Flags(), &o.Machine)
-	console.LogFlag(cmd, &level, "info")
+	term.LogFlag(cmd, &level, "info")
 	return cmd
 }
 
@@ -63,7 +63,7 @@ func fsSweep() *cobra.Command {
 	}
 }
 
-func fsStatus(c *console.Remote) *cobra.Command {
+func fsStatus(c *term.Remote) *cobra.Command {
 	var servers []string
 	cmd := &cobra.Command{
 		Use: "show NAME", Aliases: []string{"status"},

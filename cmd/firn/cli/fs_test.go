@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/nfs"
 )
 
@@ -25,7 +25,7 @@ func TestFSBadInput(t *testing.T) {
 		"create home 1G --snapshots seldom:3":        "seldom",
 		"rm home@monday":                             "not allowed",
 	} {
-		cmd := FS(&console.Remote{Console: &console.Console{Out: io.Discard, Err: io.Discard}})
+		cmd := FS(&term.Remote{Console: &term.Console{Out: io.Discard, Err: io.Discard}})
 		cmd.SetArgs(append(strings.Fields(line), "--api", silent.Addr().String()))
 		cmd.SilenceErrors, cmd.SilenceUsage = true, true
 		if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), want) {

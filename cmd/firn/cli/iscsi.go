@@ -12,7 +12,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -70,7 +70,7 @@ func accountLocation(arg string) string {
 const targetNameHelp = `TARGET is a full iSCSI name, or the part after ` + iscsi.NamePrefix + `.`
 
 // ISCSI returns `firn iscsi` with its subcommands.
-func ISCSI(r *console.Remote) *cobra.Command {
+func ISCSI(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "iscsi", Short: "Manage iSCSI targets, and who may log in to them",
 		Long: `Make iSCSI targets of one or more volumes, and say who may log in to them: by the
@@ -91,13 +91,13 @@ backups. With --nbd-allow there are no automatic targets.`,
 	return cmd
 }
 
-func iscsiTarget(r *console.Remote) *cobra.Command {
+func iscsiTarget(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "target", Short: "Create, show, change and remove targets"}
 	cmd.AddCommand(targetCreate(r), targetLs(r), targetShow(r), targetSet(r), targetRm(r))
 	return cmd
 }
 
-func targetCreate(r *console.Remote) *cobra.Command {
+func targetCreate(r *term.Remote) *cobra.Command {
 	var rule ruleFlags
 	cmd := &cobra.Command{
 		Use: "create TARGET", Short: "Create a target without LUNs", Args: cobra.ExactArgs(1),
@@ -135,7 +135,7 @@ here, or with 'firn iscsi acl add'.
 }
 
 // allTargets returns all targets that were created with `firn iscsi`, and the settings of discovery.
-func allTargets(ctx context.Context, r *console.Remote) (*api.ListTargetsResponse, error) {
+func allTargets(ctx context.Context, r *term.Remote) (*api.ListTargetsResponse, error) {
 	return call(ctx, r, "listing targets", r.API().ISCSI.ListTargets, &api.ListTargetsRequest{})
 }
 
@@ -175,7 +175,7 @@ func writeClosed(w io.Writer, before []*api.ISCSITarget, target string, luns ...
 	}
 }
 
-func targetLs(r *console.Remote) *cobra.Command {
+func targetLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the targets created with 'firn iscsi'", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -189,11 +189,11 @@ func targetLs(r *console.Remote) *cobra.Command {
 }
 
 // oneTarget returns one target.
-func oneTarget(ctx context.Context, r *console.Remote, name string) (*api.ISCSITarget, error) {
+func oneTarget(ctx context.Context, r *term.Remote, name string) (*api.ISCSITarget, error) {
 	return call(ctx, r, "asking for the target", r.API().ISCSI.ShowTarget, &api.ShowTargetRequest{Name: name})
 }
 
-func targetShow(r *console.Remote) *cobra.Command {
+func targetShow(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "show TARGET", Short: "Show everything about a target", Args: cobra.ExactArgs(1),
 		Long: "Show everything about a target.\n\n" + targetNameHelp,
@@ -213,7 +213,7 @@ func targetShow(r *console.Remote) *cobra.Command {
 	}
 }
 
-func targetSet(r *console.Remote) *cobra.Command {
+func targetSet(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use:   "set TARGET|discovery chap=on|off | set TARGET redirect=on|off",
 		Short: "Change how initiators log in to a target", Args: cobra.ExactArgs(2),
@@ -260,7 +260,7 @@ type endedView struct {
 }
 
 // ended prints the result of a change.
-func ended(r *console.Remote, name string, s *api.SessionsEnded, format string, args ...any) error {
+func ended(r *term.Remote, name string, s *api.SessionsEnded, format string, args ...any) error {
 	return r.Print(endedView{name, s.Sessions}, func(w io.Writer) { writeEnded(w, s, format, args...) })
 }
 
@@ -272,9 +272,9 @@ func writeEnded(w io.Writer, s *api.SessionsEnded, format string, args ...any) {
 	fmt.Fprintln(w)
 }
 
-func targetRm(r *console.Remote) *cobra.Command {
+func targetRm(r *term.Remote) *cobra.Command {
 	var force bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rm TARGET", Short: "Remove a target; its volumes stay", Args: cobra.ExactArgs(1),
 		Long: "Remove a target; its volumes stay. A target with sessions is only removed with --force.\n\n" +
@@ -309,11 +309,11 @@ func targetRm(r *console.Remote) *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove it even if it has sessions; they end")
 	consent.Register(cmd)
-	console.FlagOnly(cmd, "force")
+	term.FlagOnly(cmd, "force")
 	return cmd
 }
 
-func iscsiLUN(r *console.Remote) *cobra.Command {
+func iscsiLUN(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "lun", Short: "Add, list and remove the volumes of a target"}
 	cmd.AddCommand(lunAdd(r), lunLs(r), lunRm(r))
 	return cmd
@@ -332,7 +332,7 @@ func parseLUN(text string) (*uint32, error) {
 	return &number, nil
 }
 
-func lunAdd(r *console.Remote) *cobra.Command {
+func lunAdd(r *term.Remote) *cobra.Command {
 	var lun string
 	cmd := &cobra.Command{
 		Use: "add TARGET VOLUME", Short: "Make a volume or a snapshot a LUN of a target",
@@ -363,12 +363,12 @@ A snapshot, given as VOLUME@NAME, is a read-only LUN. It cannot be removed while
 		},
 	}
 	cmd.Flags().StringVar(&lun, "lun", "", "number of the LUN (default: the lowest free one)")
-	console.FlagOnly(cmd, "lun")
+	term.FlagOnly(cmd, "lun")
 	return cmd
 }
 
 // someTargets returns the target named by args, or all targets if args is empty.
-func someTargets(ctx context.Context, r *console.Remote, args []string) ([]*api.ISCSITarget, error) {
+func someTargets(ctx context.Context, r *term.Remote, args []string) ([]*api.ISCSITarget, error) {
 	if len(args) == 0 {
 		v, err := allTargets(ctx, r)
 		return v.GetTargets(), err
@@ -385,7 +385,7 @@ func writeLUNs(w io.Writer, ls []*api.ISCSILUN) {
 	}
 }
 
-func lunLs(r *console.Remote) *cobra.Command {
+func lunLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls [TARGET]", Short: "List the LUNs of a target, or of all", Args: cobra.MaximumNArgs(1),
 		Long: "List the LUNs of a target, or of all.\n\n" + targetNameHelp,
@@ -403,10 +403,10 @@ func lunLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-func lunRm(r *console.Remote) *cobra.Command {
+func lunRm(r *term.Remote) *cobra.Command {
 	var lun string
 	var force bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rm TARGET VOLUME | rm TARGET --lun N", Short: "Remove a volume from a target; the volume itself stays",
 		Args: cobra.RangeArgs(1, 2),
@@ -448,6 +448,6 @@ func lunRm(r *console.Remote) *cobra.Command {
 	cmd.Flags().StringVar(&lun, "lun", "", "number of the LUN, instead of VOLUME")
 	cmd.Flags().BoolVar(&force, "force", false, "remove it even while sessions see it")
 	consent.Register(cmd)
-	console.FlagOnly(cmd, "lun", "force")
+	term.FlagOnly(cmd, "lun", "force")
 	return cmd
 }

@@ -11,7 +11,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
@@ -31,7 +31,7 @@ func (f *ruleFlags) register(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.any, "any", false, "any initiator, from anywhere")
 	cmd.Flags().UintSliceVar(&f.luns, "lun", nil, "show only these LUNs; may be repeated (default: all)")
 	cmd.Flags().Lookup("lun").DefValue = "" // otherwise the help adds "(default [])"
-	console.FlagOnly(cmd, "initiator", "cidr", "any", "lun")
+	term.FlagOnly(cmd, "initiator", "cidr", "any", "lun")
 }
 
 func (f *ruleFlags) given() bool {
@@ -57,7 +57,7 @@ func (f *ruleFlags) rule(cmd *cobra.Command) (*api.ISCSIRule, error) {
 	return r, nil
 }
 
-func iscsiACL(r *console.Remote) *cobra.Command {
+func iscsiACL(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "acl", Short: "Manage which initiators may log in to a target, and which LUNs they see"}
 	cmd.AddCommand(aclAdd(r), aclLs(r), aclRm(r))
 	return cmd
@@ -69,7 +69,7 @@ LUNs of all of them.
 
 ` + targetNameHelp
 
-func aclAdd(r *console.Remote) *cobra.Command {
+func aclAdd(r *term.Remote) *cobra.Command {
 	var rule ruleFlags
 	cmd := &cobra.Command{
 		Use: "add TARGET", Short: "Allow initiators to log in to a target", Args: cobra.ExactArgs(1),
@@ -105,7 +105,7 @@ func subject(r *api.ISCSIRule) string {
 	return rule.Subject()
 }
 
-func aclRm(r *console.Remote) *cobra.Command {
+func aclRm(r *term.Remote) *cobra.Command {
 	var rule ruleFlags
 	cmd := &cobra.Command{
 		Use: "rm TARGET", Short: "Remove a rule; sessions that only it allowed end", Args: cobra.ExactArgs(1),
@@ -128,7 +128,7 @@ func aclRm(r *console.Remote) *cobra.Command {
 	cmd.Flags().StringVar(&rule.initiator, "initiator", "", "iSCSI name of the rule")
 	cmd.Flags().StringVar(&rule.cidr, "cidr", "", "network of the rule")
 	cmd.Flags().BoolVar(&rule.any, "any", false, "the rule for any initiator")
-	console.FlagOnly(cmd, "initiator", "cidr", "any")
+	term.FlagOnly(cmd, "initiator", "cidr", "any")
 	return cmd
 }
 
@@ -149,7 +149,7 @@ func writeRules(w io.Writer, targets ...*api.ISCSITarget) {
 	}
 }
 
-func aclLs(r *console.Remote) *cobra.Command {
+func aclLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls [TARGET]", Short: "List the rules of a target, or of all", Args: cobra.MaximumNArgs(1),
 		Long: "List the rules of a target, or of all.\n\n" + targetNameHelp,
@@ -172,7 +172,7 @@ func (f *secretFlag) register(cmd *cobra.Command) {
 
 // read returns the secret. It comes from a file or from standard input, without the line ending, or
 // is typed at a terminal without being shown.
-func (f *secretFlag) read(c *console.Console) (string, error) {
+func (f *secretFlag) read(c *term.Console) (string, error) {
 	secret, err := terminal.ReadSecret(f.file, c.In, c.Err, c.InTerminal, "Secret")
 	if err != nil {
 		return "", err
@@ -180,7 +180,7 @@ func (f *secretFlag) read(c *console.Console) (string, error) {
 	return secret, meta.CheckSecret(meta.Secret(secret))
 }
 
-func iscsiAccount(r *console.Remote) *cobra.Command {
+func iscsiAccount(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "account", Short: "Manage CHAP accounts, and which targets they log in to",
 		Long: `Manage CHAP accounts, for logins to targets or for discovery. With a
@@ -197,7 +197,7 @@ or typed, and never shown again.`,
 	return cmd
 }
 
-func accountCreate(r *console.Remote) *cobra.Command {
+func accountCreate(r *term.Remote) *cobra.Command {
 	var secret secretFlag
 	var mutual bool
 	cmd := &cobra.Command{
@@ -221,11 +221,11 @@ func accountCreate(r *console.Remote) *cobra.Command {
 	}
 	secret.register(cmd)
 	cmd.Flags().BoolVar(&mutual, "mutual", false, "an account that targets use to authenticate themselves")
-	console.FlagOnly(cmd, "mutual")
+	term.FlagOnly(cmd, "mutual")
 	return cmd
 }
 
-func accountLs(r *console.Remote) *cobra.Command {
+func accountLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the accounts and their targets", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -248,7 +248,7 @@ func accountLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-func accountSetSecret(r *console.Remote) *cobra.Command {
+func accountSetSecret(r *term.Remote) *cobra.Command {
 	var secret secretFlag
 	cmd := &cobra.Command{
 		Use: "set-secret NAME", Short: "Change an account's secret; open sessions stay", Args: cobra.ExactArgs(1),
@@ -272,7 +272,7 @@ func accountSetSecret(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-func accountAssign(r *console.Remote, remove bool) *cobra.Command {
+func accountAssign(r *term.Remote, remove bool) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "assign NAME TARGET|discovery", Short: "Let an account log in to a target, or use discovery",
 		Args: cobra.ExactArgs(2),
@@ -303,9 +303,9 @@ initiator. A mutual account replaces the previous one.
 	return cmd
 }
 
-func accountRm(r *console.Remote) *cobra.Command {
+func accountRm(r *term.Remote) *cobra.Command {
 	var force bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Remove an account", Args: cobra.ExactArgs(1),
 		Long: "Remove an account. One that is assigned is only removed with --force: sessions\nthat logged in with it end, and CHAP stays required where it was assigned.",
@@ -328,17 +328,17 @@ func accountRm(r *console.Remote) *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove it even if it is assigned")
 	consent.Register(cmd)
-	console.FlagOnly(cmd, "force")
+	term.FlagOnly(cmd, "force")
 	return cmd
 }
 
-func iscsiSession(r *console.Remote) *cobra.Command {
+func iscsiSession(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "session", Short: "List and close sessions"}
 	cmd.AddCommand(sessionLs(r), sessionClose(r))
 	return cmd
 }
 
-func sessionLs(r *console.Remote) *cobra.Command {
+func sessionLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls [TARGET]", Short: "List the sessions of a target, or of all, at every gateway",
 		Args: cobra.MaximumNArgs(1), Long: "List the sessions of a target, or of all, at every gateway.\n\n" +
@@ -368,7 +368,7 @@ func sessionLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-func sessionClose(r *console.Remote) *cobra.Command {
+func sessionClose(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "close GATEWAY/NUMBER", Short: "End a session; its initiator may log in again", Args: cobra.ExactArgs(1),
 		Long:    "End a session, given as 'firn iscsi session ls' shows it. Its initiator may log in again,\nunless an acl keeps it out.",

@@ -6,12 +6,12 @@ import (
 	"strings"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 // SayClosed tells the user that a new copy of a volume has no automatic target, if the copy is closed and
 // the cluster uses iSCSI.
-func SayClosed(ctx context.Context, r *console.Remote, v *api.Volume) {
+func SayClosed(ctx context.Context, r *term.Remote, v *api.Volume) {
 	if !v.Closed {
 		return
 	}

@@ -8,13 +8,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/gotgt"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
 
-func iscsiImport(r *console.Remote) *cobra.Command {
+func iscsiImport(r *term.Remote) *cobra.Command {
 	var pairs []string
 	var dry bool
 	cmd := &cobra.Command{
@@ -55,7 +55,7 @@ If a target exists already or a volume is missing, nothing is changed.`,
 	}
 	cmd.Flags().StringArrayVar(&pairs, "map", nil, "PATH=VOLUME: use VOLUME for the disk at PATH; may be repeated")
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "only check, and show what would be imported")
-	console.FlagOnly(cmd, "map", "dry-run")
+	term.FlagOnly(cmd, "map", "dry-run")
 	return cmd
 }
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/iscsi"
 )
@@ -26,7 +26,7 @@ func TestSecretFlag(t *testing.T) {
 			"from-standard-input\n", "from-standard-input"}, "two lines": {"", "twelve-bytes\nmore", ""},
 		"short": {"", "eleven-byte", ""}, "no file": {file + "x", "", ""}, "long": {"", strings.Repeat("x", 5000), ""},
 	} {
-		got, err := (&secretFlag{file: c.file}).read(&console.Console{In: strings.NewReader(c.stdin),
+		got, err := (&secretFlag{file: c.file}).read(&term.Console{In: strings.NewReader(c.stdin),
 			Err: &bytes.Buffer{}})
 		if c.want == "" {
 			if err == nil || block.KindOf(err) != block.Invalid ||

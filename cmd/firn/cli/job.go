@@ -11,21 +11,21 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/control/job"
 	"firn.io/firn/host/await"
 	"firn.io/firn/internal/block"
 )
 
 // Job returns `firn job` with its subcommands.
-func Job(r *console.Remote) *cobra.Command {
+func Job(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "job", Short: "List, wait for and cancel long work, such as reverts and drains"}
 	r.Flags(cmd)
 	cmd.AddCommand(jobLs(r), jobWait(r), jobCancel(r))
 	return cmd
 }
 
-func jobLs(r *console.Remote) *cobra.Command {
+func jobLs(r *term.Remote) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{Use: "ls", Short: "List running jobs, with progress and time left", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -64,13 +64,13 @@ func jobID(j *api.Job) string {
 	return j.Id
 }
 
-func printJob(r *console.Remote, j *api.Job, more string) error {
+func printJob(r *term.Remote, j *api.Job, more string) error {
 	return r.Print(JSON(j), func(w io.Writer) {
 		fmt.Fprintf(w, "job %s (%s of %s) is %s%s\n", jobID(j), j.Kind, await.Subject(j), j.State, more)
 	})
 }
 
-func jobWait(r *console.Remote) *cobra.Command {
+func jobWait(r *term.Remote) *cobra.Command {
 	return &cobra.Command{Use: "wait JOB", Short: "Wait until a job has ended", Args: cobra.ExactArgs(1),
 		Long: `Wait until a job has ended, and exit with its error if it has failed or was canceled. Ctrl-C
 only ends the waiting. --timeout bounds how long no gateway may answer.`,
@@ -86,7 +86,7 @@ only ends the waiting. --timeout bounds how long no gateway may answer.`,
 		}}
 }
 
-func jobCancel(r *console.Remote) *cobra.Command {
+func jobCancel(r *term.Remote) *cobra.Command {
 	return &cobra.Command{Use: "cancel JOB", Short: "Stop a job where it is", Args: cobra.ExactArgs(1),
 		Long: `Stop a job where it is, as Ctrl-C does in its command. Nothing is undone, so the volume of a
 revert stays locked until that is finished, undone or abandoned: see 'firn volume revert --help'.`,
@@ -107,10 +107,10 @@ revert stays locked until that is finished, undone or abandoned: see 'firn volum
 
 // jobCommand makes cmd run a job of that kind for its argument. finish gets the job, never nil, when it has ended or
 // can no longer be followed.
-func jobCommand(r *console.Remote, cmd *cobra.Command, kind string,
+func jobCommand(r *term.Remote, cmd *cobra.Command, kind string,
 	finish func(context.Context, *api.Job, error) error) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "return once the work has begun; 'firn job wait' follows it")
-	console.FlagOnly(cmd, "no-wait")
+	term.FlagOnly(cmd, "no-wait")
 	cmd.Long += `
 
 The work is a job: Ctrl-C stops it, but it goes on if the command is killed or its gateway dies.
@@ -138,7 +138,7 @@ The work is a job: Ctrl-C stops it, but it goes on if the command is killed or i
 }
 
 // stepwise returns the calls with which a command takes the steps of a job itself, in a cluster that is too old.
-func stepwise(r *console.Remote) job.Calls {
+func stepwise(r *term.Remote) job.Calls {
 	c := r.API()
 	return job.Calls{Revert: plainCall(c.Snapshots.RevertVolume), Flatten: plainCall(c.Snapshots.FlattenVolume),
 		Offload: plainCall(c.Admin.Tier), Recall: plainCall(c.Admin.Recall), Warm: plainCall(c.Admin.WarmCache),

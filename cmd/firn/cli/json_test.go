@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write testdata/json.txt instead of comparing with it")
@@ -79,7 +79,7 @@ func TestJSON(t *testing.T) {
 // output returns what a command prints.
 func output(rpc, command string, asJSON bool) string {
 	var out bytes.Buffer
-	r := &console.Remote{Console: &console.Console{Out: &out, Err: &out, JSON: asJSON}}
+	r := &term.Remote{Console: &term.Console{Out: &out, Err: &out, JSON: asJSON}}
 	root, node := &cobra.Command{SilenceErrors: true, SilenceUsage: true}, &cobra.Command{Use: "node"}
 	r.Flags(node)
 	node.AddCommand(NodeLs(r))

@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfile"
 )
 
 // Notify returns `firn notify` with its subcommands.
-func Notify(r *console.Remote) *cobra.Command {
+func Notify(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "notify", Short: "Get a message when a problem begins and ends"}
 	r.Flags(cmd)
 	cmd.AddCommand(notifyAdd(r), &cobra.Command{
@@ -56,7 +56,7 @@ func Notify(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-func notifyAdd(r *console.Remote) *cobra.Command {
+func notifyAdd(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME URL", Short: "Test and add a webhook, a mail server or a heartbeat", Args: cobra.ExactArgs(2),
 		Long: `Send a test message, and add the channel if it is accepted. Of the URL, only the host is
@@ -84,7 +84,7 @@ Mail goes to smtp://HOST (STARTTLS), smtps://HOST (TLS) or smtp+insecure://HOST.
 		}
 		return cmp.Or(int64(*value/time.Second), -1) // 0 would mean the default
 	}
-	console.FlagOnly(cmd, "every", "secret-file") // FIRN_SECRET_FILE is meant for CHAP
+	term.FlagOnly(cmd, "every", "secret-file") // FIRN_SECRET_FILE is meant for CHAP
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		req.DelaySeconds, req.EverySeconds = seconds("delay", delay), seconds("every", every)
 		read := func(path, prompt string) (text string) {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -19,7 +19,7 @@ import (
 // preview asks what a request would delete, if somebody will read that. The answer is nil otherwise, and also
 // if the gateway runs an older build: the question then repeats the command's arguments. --dry-run fails at
 // such a gateway.
-func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.Consent, send clientMethod[Q, *A],
+func preview[Q, A any](ctx context.Context, r *term.Remote, consent term.Consent, send clientMethod[Q, *A],
 	request Q) (*A, error) {
 	if !r.Asks(consent) && !consent.DryRun {
 		return nil, nil
@@ -32,7 +32,7 @@ func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.C
 }
 
 // lookUp returns the volume with that name or UUID.
-func lookUp(ctx context.Context, r *console.Remote, name string) (*api.Volume, error) {
+func lookUp(ctx context.Context, r *term.Remote, name string) (*api.Volume, error) {
 	return call(ctx, r, "asking for "+name, r.API().Admin.ShowVolume, &api.ShowVolumeRequest{Name: name})
 }
 
@@ -58,7 +58,7 @@ func snapshotLines(all []*api.Snapshot) (lines []string) {
 }
 
 // snapshotsOf returns the snapshots of a volume that are not being removed.
-func snapshotsOf(ctx context.Context, r *console.Remote, v *api.Volume) ([]*api.Snapshot, error) {
+func snapshotsOf(ctx context.Context, r *term.Remote, v *api.Volume) ([]*api.Snapshot, error) {
 	answer, err := callByID(ctx, r, "listing snapshots", r.API().Snapshots.ListSnapshots, v,
 		func(name string) *api.ListSnapshotsRequest { return &api.ListSnapshotsRequest{Volume: name} })
 	if errors.Is(err, block.Unsupported) { // that build has no snapshots
@@ -68,8 +68,8 @@ func snapshotsOf(ctx context.Context, r *console.Remote, v *api.Volume) ([]*api.
 }
 
 // confirmDeletion asks before a volume is deleted with its snapshots.
-func confirmDeletion(ctx context.Context, r *console.Remote, consent console.Consent, v *api.Volume) error {
-	q := console.Question{Word: v.Name, Always: true,
+func confirmDeletion(ctx context.Context, r *term.Remote, consent term.Consent, v *api.Volume) error {
+	q := term.Question{Word: v.Name, Always: true,
 		Text: fmt.Sprintf("This removes volume %s (%s) and all its data for good.", v.Name,
 			units.FormatSize(v.SizeBytes))}
 	if v.Snapshots > 0 {
@@ -80,7 +80,7 @@ func confirmDeletion(ctx context.Context, r *console.Remote, consent console.Con
 }
 
 // confirmWithSnapshots asks q, and adds the snapshots of the volumes to its list.
-func confirmWithSnapshots(ctx context.Context, r *console.Remote, consent console.Consent, q console.Question,
+func confirmWithSnapshots(ctx context.Context, r *term.Remote, consent term.Consent, q term.Question,
 	volumes ...*api.Volume) error {
 	if !r.Asks(consent) {
 		return r.Confirm(ctx, consent, q)
@@ -128,18 +128,18 @@ func noneAdded[T listedItem](shown, now []T) error {
 }
 
 // confirmDiskLoss asks before `firn disk rm --force`, and completes the disk's UUID in req.
-func confirmDiskLoss(ctx context.Context, r *console.Remote, consent console.Consent,
+func confirmDiskLoss(ctx context.Context, r *term.Remote, consent term.Consent,
 	req *api.RemoveDiskRequest) error {
 	shown, err := preview(ctx, r, consent, r.API().Previews.RemoveDisk, req)
 	if err != nil {
 		return err
 	}
 	if shown == nil {
-		return r.Confirm(ctx, consent, console.Question{
+		return r.Confirm(ctx, consent, term.Question{
 			Text: "This gives up disk " + req.Disk + ". Volumes that cannot do without it lose data for good."})
 	}
 	req.Disk = shown.Disk
-	q := console.Question{Text: "This gives up disk " + req.Disk + " for good. No volume needs it."}
+	q := term.Question{Text: "This gives up disk " + req.Disk + " for good. No volume needs it."}
 	for _, v := range shown.Lost {
 		q.Items = append(q.Items, fmt.Sprintf("%s (%s) loses data for good", v.Name, units.FormatSize(v.SizeBytes)))
 	}
@@ -162,7 +162,7 @@ func confirmDiskLoss(ctx context.Context, r *console.Remote, consent console.Con
 }
 
 // confirmCut asks before --force takes disks from the iSCSI sessions that hit selects, if there are any.
-func confirmCut(ctx context.Context, r *console.Remote, consent console.Consent, text string,
+func confirmCut(ctx context.Context, r *term.Remote, consent term.Consent, text string,
 	hit func(*api.ISCSISession) bool) error {
 	if !r.Asks(consent) {
 		return nil
@@ -171,7 +171,7 @@ func confirmCut(ctx context.Context, r *console.Remote, consent console.Consent,
 	if err != nil {
 		return err
 	}
-	q := console.Question{Text: text + " Data that they have not yet written are lost."}
+	q := term.Question{Text: text + " Data that they have not yet written are lost."}
 	for _, s := range all.Sessions {
 		if hit(s) {
 			q.Items = append(q.Items, fmt.Sprintf("%s: %s at %s, LUNs %s", apijson.SessionID(s), s.Initiator, s.Address,

@@ -7,19 +7,19 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/units"
 )
 
 // Quota returns `firn quota` with its subcommands.
-func Quota(r *console.Remote) *cobra.Command {
+func Quota(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "quota", Short: "Limit what the volumes of a team may take together"}
 	r.Flags(cmd)
 	cmd.AddCommand(quotaSet(r), quotaLs(r), quotaRm(r))
 	return cmd
 }
 
-func quotaSet(r *console.Remote) *cobra.Command {
+func quotaSet(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set PATTERN SIZE", Short: "Set the quota for a pattern of names", Args: cobra.ExactArgs(2),
 		Long: `Set the quota for a pattern of names. Each volume and each snapshot counts with its size times its
@@ -48,7 +48,7 @@ replicas, whatever has been written, and also while it is in the trash. No write
 	return cmd
 }
 
-func quotaLs(r *console.Remote) *cobra.Command {
+func quotaLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the quotas, and what is taken of them", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -71,7 +71,7 @@ func quotaLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-func quotaRm(r *console.Remote) *cobra.Command {
+func quotaRm(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm PATTERN", Short: "Lift a quota", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
 // Rescue returns `firn rescue`.
-func Rescue(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func Rescue(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rescue", Short: "Go on with what is left after a majority is lost for good", Args: cobra.NoArgs,
 		Long: `Go on with what is left after a majority is lost for good.
@@ -64,12 +64,12 @@ func viewRescue(p *api.RescuePlan, rescued bool) rescueView {
 		append([]*api.RescueVolume{}, p.Volumes...), p.Warning}
 }
 
-func (v rescueView) question() console.Question {
+func (v rescueView) question() term.Question {
 	var list strings.Builder
 	v.write(&list)
 	list.WriteString("\nWhat only the lost nodes had is lost. Clients of volumes that are not whole are cut off.\n" +
 		"Make sure that the lost machines STAY OFF: if they meet each other, they are still a majority.")
-	return console.Question{Text: "A rescue cannot be undone.", Items: strings.Split(list.String(), "\n"),
+	return term.Question{Text: "A rescue cannot be undone.", Items: strings.Split(list.String(), "\n"),
 		Word: "they stay off", Always: true}
 }
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
@@ -19,7 +19,7 @@ import (
 )
 
 // Restore returns `firn restore`.
-func Restore(r *console.Remote) *cobra.Command {
+func Restore(r *term.Remote) *cobra.Command {
 	var o backup.RestoreOptions
 	filling := image.Filling{What: "restore"}
 	cmd := &cobra.Command{
@@ -77,7 +77,7 @@ zeros; those ranges are listed, and the exit status is 11.`,
 	cmd.Flags().BoolVar(&o.Live, "live", false, "make the volume usable at once, and copy its data in the background")
 	StoreKeyFlag(cmd)
 	FillFlags(cmd, &filling)
-	console.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage", "live")
+	term.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage", "live")
 	return withRestoreAll(r, cmd, &o, &filling)
 }
 
@@ -98,13 +98,13 @@ func checkRestore(cmd *cobra.Command, o backup.RestoreOptions) error {
 		return block.Errorf(block.Invalid, "--replicas %d: use 1, 3 or 5", o.Replicas)
 	case o.File == toPipe && o.Resume:
 		return block.Errorf(block.Invalid, "standard output cannot be resumed: leave --resume out, or name a file")
-	case o.File == toPipe && console.IsTerminal(os.Stdout):
+	case o.File == toPipe && term.IsTerminal(os.Stdout):
 		return block.Errorf(block.Invalid, "standard output is a terminal: pipe the image to a program, or name a file")
 	}
 	return image.CheckFileName(o.File)
 }
 
-func printRestored(ctx context.Context, r *console.Remote, o backup.RestoreOptions, done *backup.Restored) error {
+func printRestored(ctx context.Context, r *term.Remote, o backup.RestoreOptions, done *backup.Restored) error {
 	m, out := done.Backup, *r.Console
 	taken, size := m.Taken.Local().Format(store.DateFormat), units.FormatSize(m.SizeBytes)
 	var result any = viewBackup(m)
@@ -160,7 +160,7 @@ func withHoles(result any, holes []store.Hole) (any, error) {
 
 // concludeRestore prints the result of a restore, which summary describes. If there are holes, it lists them, and
 // returns an error of kind Corrupt (O3).
-func concludeRestore(c *console.Console, salvage bool, result any, summary string, holes []store.Hole) (err error) {
+func concludeRestore(c *term.Console, salvage bool, result any, summary string, holes []store.Hole) (err error) {
 	if salvage {
 		if result, err = withHoles(result, holes); err != nil {
 			return err

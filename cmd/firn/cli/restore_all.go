@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
@@ -15,10 +15,10 @@ import (
 )
 
 // withRestoreAll gives `firn restore` its form for a whole cluster. The other flags fill each and filling.
-func withRestoreAll(r *console.Remote, cmd *cobra.Command, each *backup.RestoreOptions,
+func withRestoreAll(r *term.Remote, cmd *cobra.Command, each *backup.RestoreOptions,
 	filling *image.Filling) *cobra.Command {
 	var o backup.RebuildOptions
-	var consent console.Consent
+	var consent term.Consent
 	all := cmd.Flags().Bool("all", false, "without VOLUME: all volumes, templates, targets, access rules and quotas")
 	cmd.Flags().StringVar(&o.Cluster, "cluster", "", "with --all: the `UUID` of the cluster, if the store has several")
 	cmd.Flags().BoolVar(&o.WithoutAccess, "without-access", false, "with --all: leave this cluster's access rules alone")
@@ -48,7 +48,7 @@ func withRestoreAll(r *console.Remote, cmd *cobra.Command, each *backup.RestoreO
 			if forgeable {
 				text = "Check the access rules: the store has no key, so whoever writes to it can change them. " + text
 			}
-			return r.Confirm(cmd.Context(), consent, console.Question{Text: text, Items: items, Always: forgeable})
+			return r.Confirm(cmd.Context(), consent, term.Question{Text: text, Items: items, Always: forgeable})
 		}
 		if err := checkRestore(cmd, o.RestoreOptions); err != nil {
 			return err
@@ -58,7 +58,7 @@ func withRestoreAll(r *console.Remote, cmd *cobra.Command, each *backup.RestoreO
 	return cmd
 }
 
-func restoreAll(cmd *cobra.Command, r *console.Remote, o backup.RebuildOptions) error {
+func restoreAll(cmd *cobra.Command, r *term.Remote, o backup.RebuildOptions) error {
 	o.Each = func(item string) {
 		if !r.JSON {
 			fmt.Fprintln(r.Out, map[bool]string{false: "restored", true: "would restore"}[o.DryRun],

@@ -10,14 +10,14 @@ import (
 	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
 
-func diskScrub(r *console.Remote) *cobra.Command {
+func diskScrub(r *term.Remote) *cobra.Command {
 	verb := func(name, short string, method func(api.ScrubsClient, context.Context, *api.ScrubRequest,
 		...grpc.CallOption) (*api.ScrubResponse, error)) *cobra.Command {
 		return &cobra.Command{Use: name + " [ID]", Short: short, Args: cobra.MaximumNArgs(1),

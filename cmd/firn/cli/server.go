@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/await"
 	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/block"
@@ -22,7 +22,7 @@ import (
 const AddressHelp = "HOST[:PORT] or network at which other servers reach this one (default: found out; ports from 7440)"
 
 // Invite returns `firn invite`.
-func Invite(r *console.Remote) *cobra.Command {
+func Invite(r *term.Remote) *cobra.Command {
 	req := &api.InviteRequest{}
 	var client, admin bool
 	cmd := &cobra.Command{
@@ -64,7 +64,7 @@ this server's ports 7440 to 7445. Volumes stay in use.`,
 }
 
 // Join returns `firn join`.
-func Join(r *console.Remote) *cobra.Command {
+func Join(r *term.Remote) *cobra.Command {
 	req, by := &api.JoinRequest{}, locate.BySecret{}
 	cmd := &cobra.Command{
 		Use: "join [TOKEN]", Short: "Make this machine a server or a client of a cluster", Args: cobra.MaximumNArgs(1),
@@ -119,17 +119,17 @@ A new server must run already, as the package's service does, and have no volume
 	cmd.Flags().StringSliceVar(&by.Peers, "peers", nil, "instead of TOKEN: become a client of the servers with these --peers")
 	cmd.Flags().StringVar(&by.SecretFile, "secret-file", "", "with --peers: `FILE` with the join secret of a controller or node")
 	cmd.Flags().StringVar(&by.Name, "name", "", "with --peers: the node's name in grants (default: its host name)")
-	console.FlagOnly(cmd, "secret-file") // the setting of that name is a CHAP secret
+	term.FlagOnly(cmd, "secret-file") // the setting of that name is a CHAP secret
 	return cmd
 }
 
-func printServer(r *console.Remote, s *api.Server, what string) error {
+func printServer(r *term.Remote, s *api.Server, what string) error {
 	return r.Print(JSON(s), func(w io.Writer) { fmt.Fprintf(w, "%s (%s) %s\n", s.Name, s.Host, what) })
 }
 
 // Leave returns `firn leave`.
-func Leave(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func Leave(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "leave", Short: "Take this machine out of the cluster; a server first moves its data", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -141,7 +141,7 @@ func Leave(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := r.Confirm(ctx, consent, console.Question{Text: s.Name +
+			if err := r.Confirm(ctx, consent, term.Question{Text: s.Name +
 				" moves its replicas to the other servers, leaves the cluster for good, and stops."}); err != nil {
 				return err
 			}
@@ -160,7 +160,7 @@ func Leave(r *console.Remote) *cobra.Command {
 }
 
 // Server returns `firn server` with its subcommands.
-func Server(r *console.Remote) *cobra.Command {
+func Server(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "server", Short: "List, empty and remove whole servers"}
 	r.Flags(cmd)
 	cmd.AddCommand(serverDrain(r), serverRm(r), &cobra.Command{
@@ -214,7 +214,7 @@ func oneServer(cmd *cobra.Command, args []string) error {
 	return cobra.ExactArgs(1)(cmd, args)
 }
 
-func serverDrain(r *console.Remote) *cobra.Command {
+func serverDrain(r *term.Remote) *cobra.Command {
 	req := &api.DrainServerRequest{}
 	var noWait bool
 	cmd := &cobra.Command{
@@ -241,9 +241,9 @@ func serverDrain(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-func serverRm(r *console.Remote) *cobra.Command {
+func serverRm(r *term.Remote) *cobra.Command {
 	req := &api.RemoveServerRequest{DryRun: true}
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rm SERVER", Short: "Remove a server that is dead or empty, for good", Args: oneServer,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -252,7 +252,7 @@ func serverRm(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			q := console.Question{Always: len(s.LostVolumes) > 0, Items: s.LostVolumes,
+			q := term.Question{Always: len(s.LostVolumes) > 0, Items: s.LostVolumes,
 				Text: fmt.Sprintf("%s (%s) is removed for good, and its data is never used again.", s.Name, s.Host)}
 			if q.Always {
 				q.Word, q.Text = s.Name, q.Text+" These volumes lose data, or their majority:"

@@ -8,13 +8,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
 
 // Console returns `firn console`.
-func Console(r *console.Remote) *cobra.Command {
+func Console(r *term.Remote) *cobra.Command {
 	var role, expires string
 	var signOut bool
 	cmd := &cobra.Command{

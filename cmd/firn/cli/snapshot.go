@@ -10,14 +10,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
 
 // Snapshot returns `firn snapshot` with its subcommands.
-func Snapshot(r *console.Remote) *cobra.Command {
+func Snapshot(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "snapshot", Short: "Take, list and remove snapshots of volumes",
 		Long: `A snapshot is a volume as it was at one instant. It is called VOLUME@NAME, and every gateway
 offers it over NBD under that name, read-only.`}
@@ -26,7 +26,7 @@ offers it over NBD under that name, read-only.`}
 	return cmd
 }
 
-func snapshotCreate(r *console.Remote) *cobra.Command {
+func snapshotCreate(r *term.Remote) *cobra.Command {
 	var expendable bool
 	cmd := &cobra.Command{
 		Use: "create VOLUME@NAME...", Short: "Take a snapshot of a volume, or of several at one instant",
@@ -52,7 +52,7 @@ milliseconds, and for a second at most.`,
 }
 
 // createSet takes snapshots of several volumes at one instant.
-func createSet(ctx context.Context, r *console.Remote, names []string, expendable bool) error {
+func createSet(ctx context.Context, r *term.Remote, names []string, expendable bool) error {
 	answer, err := call(ctx, r, "taking "+strings.Join(names, " "), r.API().Snapshots.CreateSnapshots,
 		&api.CreateSnapshotsRequest{Names: names, Expendable: expendable})
 	if err != nil {
@@ -65,7 +65,7 @@ func createSet(ctx context.Context, r *console.Remote, names []string, expendabl
 	})
 }
 
-func snapshotLs(r *console.Remote) *cobra.Command {
+func snapshotLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls [VOLUME]", Short: "List snapshots", Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -103,14 +103,14 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 }
 
 // heldBySnapshots returns how many bytes are held only by a volume's snapshots, or 0 if that is unknown.
-func heldBySnapshots(ctx context.Context, r *console.Remote, volume string) int64 {
+func heldBySnapshots(ctx context.Context, r *term.Remote, volume string) int64 {
 	v, _ := lookUp(ctx, r, volume) // not fatal: the listing itself succeeded
 	return v.GetSnapshotBytes()
 }
 
-func snapshotRm(r *console.Remote) *cobra.Command {
+func snapshotRm(r *term.Remote) *cobra.Command {
 	var force bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rm VOLUME@NAME...", Short: "Remove snapshots, and free what only they hold",
 		Args: cobra.MinimumNArgs(1),
@@ -128,7 +128,7 @@ of them is flattened or gone.`,
 			if consent.DryRun {
 				return printRemoved(r, "would remove", answer.Snapshots)
 			}
-			q := console.Question{Text: "This removes these snapshots for good:", Items: args}
+			q := term.Question{Text: "This removes these snapshots for good:", Items: args}
 			if answer != nil {
 				q.Text = "This removes " + counted(len(answer.Snapshots), "snapshot") + " for good:"
 				q.Items = snapshotLines(answer.Snapshots)
@@ -145,12 +145,12 @@ of them is flattened or gone.`,
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "cut off clients of the snapshot")
-	console.FlagOnly(cmd, "force")
+	term.FlagOnly(cmd, "force")
 	consent.RegisterWithDryRun(cmd)
 	return cmd
 }
 
-func printRemoved(r *console.Remote, verb string, all []*api.Snapshot) error {
+func printRemoved(r *term.Remote, verb string, all []*api.Snapshot) error {
 	return r.Print(listOf(all), func(w io.Writer) {
 		for _, s := range all {
 			stays := ""

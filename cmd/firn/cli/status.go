@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -161,7 +161,7 @@ func writeProblems(w io.Writer, ps []*api.Problem) {
 }
 
 // NodeLs returns `firn node ls`, without the flags that select a gateway.
-func NodeLs(r *console.Remote) *cobra.Command {
+func NodeLs(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ls", Short: "List the storage nodes", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -176,7 +176,7 @@ func NodeLs(r *console.Remote) *cobra.Command {
 }
 
 // Status returns `firn status`.
-func Status(r *console.Remote) *cobra.Command {
+func Status(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the cluster: nodes, gateways, volumes, what is wrong", Args: cobra.NoArgs,
 		Long: `Show the cluster: nodes, gateways, volumes, what is wrong.
@@ -270,7 +270,7 @@ func writeHealth(w io.Writer, ps []*api.Problem) {
 }
 
 // Health returns `firn health`.
-func Health(r *console.Remote) *cobra.Command {
+func Health(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "health", Short: "Succeed if all is well, else say what is wrong", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -291,7 +291,7 @@ func Health(r *console.Remote) *cobra.Command {
 				}
 			}
 			if err == nil && !h.Healthy {
-				err = console.Shown(block.Errorf(block.Internal, "not healthy"))
+				err = term.Shown(block.Errorf(block.Internal, "not healthy"))
 			}
 			return err
 		},

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/seal"
@@ -18,7 +18,7 @@ import (
 )
 
 // Store returns `firn store` with its subcommands.
-func Store(r *console.Remote) *cobra.Command {
+func Store(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "store", Short: "Name the object stores that the cluster backs up to"}
 	r.Flags(cmd)
 	cmd.AddCommand(storeAdd(r), storeSet(r), &cobra.Command{
@@ -56,11 +56,11 @@ func Store(r *console.Remote) *cobra.Command {
 func storeFlags(cmd *cobra.Command) (bandwidth *string) {
 	bandwidth = cmd.Flags().String("bandwidth", "none", "most bytes a second that each gateway copies to or from it, as `SIZE`")
 	StoreKeyFlag(cmd)
-	console.FlagOnly(cmd, "bandwidth")
+	term.FlagOnly(cmd, "bandwidth")
 	return bandwidth
 }
 
-func storeAdd(r *console.Remote) *cobra.Command {
+func storeAdd(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME URL", Short: "Test a store, and give the cluster its keys", Args: cobra.ExactArgs(2),
 		Long:    "Test a store from every gateway, and name it. The cluster keeps your keys for it, and\nnever shows them.\n\n" + storeHelp,
@@ -81,13 +81,13 @@ func storeAdd(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-func storeSet(r *console.Remote) *cobra.Command {
+func storeSet(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Change the keys or the bandwidth of a store",
 		Args:    cobra.ExactArgs(1),
 		Example: "  firn store set offsite --bandwidth 50M\n  firn store set offsite --credentials"}
 	bandwidth := storeFlags(cmd)
 	credentials := cmd.Flags().Bool("credentials", false, "replace its keys for S3 with yours, if they pass the test")
-	console.FlagOnly(cmd, "store-key")
+	term.FlagOnly(cmd, "store-key")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req := &api.SetStoreRequest{Name: args[0]}
 		switch limit, err := settings.ParseBandwidth(*bandwidth); {
@@ -104,7 +104,7 @@ func storeSet(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-func printStoreTest(r *console.Remote, t *api.StoreTest, err error) error {
+func printStoreTest(r *term.Remote, t *api.StoreTest, err error) error {
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func writeStores(w io.Writer, all ...*api.NamedStore) {
 }
 
 // WithStoreNames lets cmd and the commands below it take the name of a store where their usage says URL.
-func WithStoreNames(r *console.Remote, cmd *cobra.Command) *cobra.Command {
+func WithStoreNames(r *term.Remote, cmd *cobra.Command) *cobra.Command {
 	for _, sub := range cmd.Commands() {
 		WithStoreNames(r, sub)
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -81,14 +81,14 @@ func sizeOrDash(bytes *int64) string {
 }
 
 // Tier returns `firn tier` with its subcommands.
-func Tier(r *console.Remote) *cobra.Command {
+func Tier(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "tier", Short: "Show cold data in the object store, and move data there and back"}
 	r.Flags(cmd)
 	cmd.AddCommand(tierStatus(r), tierNow(r), tierRecall(r), tierFsck(r), tierClaim(r))
 	return cmd
 }
 
-func tierStatus(r *console.Remote) *cobra.Command {
+func tierStatus(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Show what is hot, what is cold, and the state of the object store", Args: cobra.NoArgs,
 		Long: `Show what is hot, what is cold, and the state of the object store.
@@ -103,7 +103,7 @@ trash and deleted volumes. A dash means that a group has not reported.`,
 	}
 }
 
-func tierNow(r *console.Remote) *cobra.Command {
+func tierNow(r *term.Remote) *cobra.Command {
 	return jobCommand(r, &cobra.Command{
 		Use: "now NAME", Short: "Move all data of a volume to the object store", Args: cobra.ExactArgs(1),
 		Long: `Move all data of a volume to the object store, and return when the data is there and
@@ -128,7 +128,7 @@ starts stays on the disks. If it is stopped, what was moved stays in the store.`
 	})
 }
 
-func tierRecall(r *console.Remote) *cobra.Command {
+func tierRecall(r *term.Remote) *cobra.Command {
 	return jobCommand(r, &cobra.Command{
 		Use: "recall NAME", Short: "Bring all data of a volume back from the object store",
 		Args: cobra.ExactArgs(1),

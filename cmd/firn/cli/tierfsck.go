@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/await"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -76,7 +76,7 @@ func writeCheck(w io.Writer, c *api.TierCheck) {
 	}
 }
 
-func tierFsck(r *console.Remote) *cobra.Command {
+func tierFsck(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "fsck", Short: "Compare the object store with what the volumes need", Args: cobra.NoArgs,
 		Long: `Compare the object store with what the volumes need. This shows which ranges of volumes
@@ -94,7 +94,7 @@ whole command.`,
 				return err
 			}
 			if err = r.Print(JSON(found), func(w io.Writer) { writeCheck(w, found) }); err == nil && !intact(found) {
-				err = console.Shown(block.Errorf(block.Corrupt, "the object store has lost data"))
+				err = term.Shown(block.Errorf(block.Corrupt, "the object store has lost data"))
 			}
 			if err == nil && found.Groups == 0 {
 				err = block.Errorf(block.NotFound,

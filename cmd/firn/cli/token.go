@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
@@ -17,7 +17,7 @@ import (
 )
 
 // Token returns `firn token`.
-func Token(r *console.Remote) *cobra.Command {
+func Token(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "token", Short: "Manage tokens for people and scripts",
 		Example: "  firn token create team-a > token\n  firn access grant team-a owner 'team-a-*'"}
 	r.Flags(cmd)
@@ -51,7 +51,7 @@ func Token(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-func tokenCreate(r *console.Remote) *cobra.Command {
+func tokenCreate(r *term.Remote) *cobra.Command {
 	var expires string
 	cmd := &cobra.Command{
 		Use: "create NAME", Short: "Print a new token, once; it may do what NAME is granted", Args: cobra.ExactArgs(1),
@@ -77,7 +77,7 @@ func tokenCreate(r *console.Remote) *cobra.Command {
 }
 
 // Login returns `firn login`.
-func Login(r *console.Remote) *cobra.Command {
+func Login(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "login", Short: "Keep a token for your later commands",
 		Long: `Check a token, and keep it for your later commands to the same cluster: those with the
@@ -108,7 +108,7 @@ or --token-file.`,
 	return cmd
 }
 
-func tokenToKeep(r *console.Remote) (string, error) {
+func tokenToKeep(r *term.Remote) (string, error) {
 	if r.TokenFile != "" {
 		return r.Token()
 	}
@@ -120,7 +120,7 @@ func tokenToKeep(r *console.Remote) (string, error) {
 }
 
 // Logout returns `firn logout`.
-func Logout(r *console.Remote) *cobra.Command {
+func Logout(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "logout", Short: "Forget the token of firn login; it stays valid", Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {

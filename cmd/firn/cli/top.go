@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/rates"
 	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
@@ -109,7 +109,7 @@ const topEvery = 2 * time.Second
 const topTimeout = 5 * time.Second
 
 // Top returns `firn top`.
-func Top(r *console.Remote) *cobra.Command {
+func Top(r *term.Remote) *cobra.Command {
 	var once bool
 	var by string
 	cmd := &cobra.Command{

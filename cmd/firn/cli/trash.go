@@ -11,7 +11,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
@@ -40,7 +40,7 @@ func viewTrash(list []*api.TrashedVolume) []TrashedView {
 }
 
 // callTrash is call for the trash, which older gateways do not have.
-func callTrash[Q, A any](ctx context.Context, r *console.Remote, what string, send clientMethod[Q, A], request Q) (A,
+func callTrash[Q, A any](ctx context.Context, r *term.Remote, what string, send clientMethod[Q, A], request Q) (A,
 	error) {
 	response, err := call(ctx, r, what, send, request)
 	if errors.Is(err, client.ErrUnknownMethod) {
@@ -51,14 +51,14 @@ func callTrash[Q, A any](ctx context.Context, r *console.Remote, what string, se
 }
 
 // Trash returns `firn trash` with its subcommands.
-func Trash(r *console.Remote) *cobra.Command {
+func Trash(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "trash", Short: "List removed volumes, and bring them back"}
 	r.Flags(cmd)
 	cmd.AddCommand(trashLs(r), trashRestore(r), trashEmpty(r))
 	return cmd
 }
 
-func trashLs(r *console.Remote) *cobra.Command {
+func trashLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the volumes in the trash", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -78,7 +78,7 @@ func trashLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-func trashRestore(r *console.Remote) *cobra.Command {
+func trashRestore(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "restore NAME [NEW-NAME]", Short: "Bring a removed volume back", Args: cobra.RangeArgs(1, 2),
 		Long: `Bring a removed volume back, with all its data and settings. NAME is the name that it had, or
@@ -97,8 +97,8 @@ the one that 'firn trash ls' shows.`,
 	}
 }
 
-func trashEmpty(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func trashEmpty(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "empty [NAME...]", Short: "Delete volumes in the trash for good; without a name, all of them",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -129,13 +129,13 @@ func trashEmpty(r *console.Remote) *cobra.Command {
 }
 
 // emptyTrash asks, and deletes the volumes in shown. Without a preview, it deletes those of names.
-func emptyTrash(ctx context.Context, r *console.Remote, consent console.Consent, names []string,
+func emptyTrash(ctx context.Context, r *term.Remote, consent term.Consent, names []string,
 	shown []*api.TrashedVolume) (answer *api.ListTrashResponse, err error) {
 	what, word := "everything in the trash", "empty"
 	if len(names) > 0 {
 		what, word = strings.Join(names, ", "), names[0]
 	}
-	q := console.Question{Text: "This deletes " + what + " for good.", Items: apijson.Each(shown, trashLine),
+	q := term.Question{Text: "This deletes " + what + " for good.", Items: apijson.Each(shown, trashLine),
 		Word:   word,
 		Always: true}
 	if err := r.Confirm(ctx, consent, q); err != nil {

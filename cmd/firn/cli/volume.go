@@ -16,7 +16,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
@@ -90,7 +90,7 @@ func writeVolumes(w io.Writer, vs []*api.Volume) {
 }
 
 // Volume returns `firn volume` with its subcommands.
-func Volume(r *console.Remote) *cobra.Command {
+func Volume(r *term.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Create, show, change and remove volumes"}
 	r.Flags(cmd)
 	cmd.AddCommand(volumeFollow(r), volumePromote(r), volumeDemote(r), volumeForgetStandbys(r))
@@ -101,7 +101,7 @@ func Volume(r *console.Remote) *cobra.Command {
 }
 
 // done prints the result of a change to one volume.
-func done(r *console.Remote, v *api.Volume, format string, args ...any) error {
+func done(r *term.Remote, v *api.Volume, format string, args ...any) error {
 	return r.Print(JSON(v), func(w io.Writer) { fmt.Fprintf(w, format+"\n", args...) })
 }
 
@@ -137,7 +137,7 @@ func (c *Creation) Register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&c.bandwidth, "bandwidth", "none", "most bytes read and written a second, as `SIZE`")
 	cmd.Flags().StringVar(&c.tier, "tier", "default",
 		"move data not written for this `TIME` to the object store: 30d, never or default (--tier-after)")
-	console.IgnoreSetting(cmd, "tier", `^$|[:/]`) // for a server, FIRN_TIER is the URL of the object store
+	term.IgnoreSetting(cmd, "tier", `^$|[:/]`) // for a server, FIRN_TIER is the URL of the object store
 }
 
 // Request returns the request for a volume. Its errors are of kind Invalid.
@@ -167,7 +167,7 @@ func (c *Creation) Request(cmd *cobra.Command, name string, bytes int64) (*api.C
 
 // Create creates a volume, and tells the user if I/O to it has to wait. The result "single" is true if the volume
 // has only one replica, although there are several nodes and the user did not ask for a single replica.
-func Create(ctx context.Context, r *console.Remote,
+func Create(ctx context.Context, r *term.Remote,
 	req *api.CreateVolumeRequest) (v *api.Volume, single bool, err error) {
 	err = r.Waiting(ctx, "creating "+req.Name, func(ctx context.Context) (err error) {
 		v, single, err = r.API().CreateVolume(ctx, req)
@@ -184,7 +184,7 @@ func Create(ctx context.Context, r *console.Remote,
 	return v, single, nil
 }
 
-func volumeCreate(r *console.Remote) *cobra.Command {
+func volumeCreate(r *term.Remote) *cobra.Command {
 	var flags Creation
 	var ifMissing bool
 	cmd := &cobra.Command{
@@ -225,7 +225,7 @@ func volumeCreate(r *console.Remote) *cobra.Command {
 }
 
 // volumeKept tells the user that the volume already existed. bytes is the requested size.
-func volumeKept(ctx context.Context, r *console.Remote, name string, bytes int64) error {
+func volumeKept(ctx context.Context, r *term.Remote, name string, bytes int64) error {
 	v, err := lookUp(ctx, r, name)
 	if err != nil {
 		return err
@@ -238,7 +238,7 @@ func volumeKept(ctx context.Context, r *console.Remote, name string, bytes int64
 		textfmt.Plural(int(v.Replicas), "replica"))
 }
 
-func volumeLs(r *console.Remote) *cobra.Command {
+func volumeLs(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the volumes", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -252,7 +252,7 @@ func volumeLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-func volumeShow(r *console.Remote) *cobra.Command {
+func volumeShow(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "show NAME", Short: "Show everything about a volume", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -338,9 +338,9 @@ func writeBackup(w io.Writer, b *api.VolumeBackup) {
 	fmt.Fprintln(w)
 }
 
-func volumeResize(r *console.Remote) *cobra.Command {
+func volumeResize(r *term.Remote) *cobra.Command {
 	var shrink, force bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "resize NAME SIZE|+SIZE", Short: "Grow a volume, or shrink it with --shrink", Args: nameAndSize,
 		Long: `Grow a volume to SIZE, or by +SIZE; shrink it with --shrink. Devices of 'firn attach'
@@ -370,7 +370,7 @@ when they reconnect. A volume with clients is shrunk only with --force.
 				}
 			}
 			if shrink && bytes > 0 && bytes < v.SizeBytes {
-				err := r.Confirm(cmd.Context(), consent, console.Question{Word: v.Name, Text: fmt.Sprintf(
+				err := r.Confirm(cmd.Context(), consent, term.Question{Word: v.Name, Text: fmt.Sprintf(
 					"This shrinks volume %s from %s to %s. The data in its last %s is lost for good, and a file system that reaches there is damaged.",
 					v.Name, units.FormatSize(v.SizeBytes), units.FormatSize(bytes),
 					units.FormatSize(v.SizeBytes-bytes))})
@@ -395,12 +395,12 @@ when they reconnect. A volume with clients is shrunk only with --force.
 	}
 	cmd.Flags().BoolVar(&shrink, "shrink", false, "allow a smaller size; the data beyond it is lost")
 	cmd.Flags().BoolVar(&force, "force", false, "shrink even while clients are connected")
-	console.FlagOnly(cmd, "shrink", "force")
+	term.FlagOnly(cmd, "shrink", "force")
 	consent.Register(cmd)
 	return cmd
 }
 
-func volumeRename(r *console.Remote) *cobra.Command {
+func volumeRename(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "rename NAME NEW-NAME", Short: "Give a volume another name", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
 
-func volumeClone(r *console.Remote) *cobra.Command {
+func volumeClone(r *term.Remote) *cobra.Command {
 	var size units.Size
 	var replicas uint32
 	cmd := &cobra.Command{
@@ -44,7 +44,7 @@ A TEMPLATE is a read-only volume, such as 'firn volume import --template' makes.
 	return cmd
 }
 
-func volumeFlatten(r *console.Remote) *cobra.Command {
+func volumeFlatten(r *term.Remote) *cobra.Command {
 	return jobCommand(r, &cobra.Command{
 		Use: "flatten NAME", Short: "Copy what a clone still reads from its snapshot", Args: cobra.ExactArgs(1),
 		Long: `Copy what a clone still reads from its snapshot, while the clone is in use. Afterwards it is a

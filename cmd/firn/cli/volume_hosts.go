@@ -7,11 +7,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 )
 
-func volumeRelease(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func volumeRelease(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "release NAME", Short: "Cut off the hosts that use a volume, for good", Args: cobra.ExactArgs(1),
 		Long: `Cut off all hosts that use a volume, so that another one can attach it at once. Nothing
@@ -28,7 +28,7 @@ attach it again.`,
 				hosts = fmt.Sprintf("volume %s from host %s", v.Name, strings.Join(v.ExclusiveTo, " and "))
 			}
 			text := fmt.Sprintf("This cuts off %s. Data that programs there have not yet written are lost.", hosts)
-			err = r.Confirm(cmd.Context(), consent, console.Question{Text: text, Word: v.Name, Always: true})
+			err = r.Confirm(cmd.Context(), consent, term.Question{Text: text, Word: v.Name, Always: true})
 			if err != nil {
 				return err
 			}
@@ -44,7 +44,7 @@ attach it again.`,
 	return cmd
 }
 
-func volumeAdmit(r *console.Remote) *cobra.Command {
+func volumeAdmit(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "admit NAME HOST", Short: "Let a second host use an exclusive volume, for a live migration",
 		Args: cobra.ExactArgs(2),

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/units"
 )
@@ -32,7 +32,7 @@ writable copies of it at once.
 With - for FILE, a raw image is read from standard input; --size is its exact length.`
 
 // VolumeImport returns `firn volume import`.
-func VolumeImport(r *console.Remote) *cobra.Command {
+func VolumeImport(r *term.Remote) *cobra.Command {
 	var volume Creation
 	var input image.Input
 	filling := image.Filling{What: "import"}
@@ -77,12 +77,12 @@ func VolumeImport(r *console.Remote) *cobra.Command {
 	cmd.Flags().Var((*units.Size)(&input.Size), "size", "exact length of standard input")
 	cmd.Flags().BoolVar(&filling.Template, "template", false, "keep the volume read-only, for clones")
 	FillFlags(cmd, &filling)
-	console.FlagOnly(cmd, "format", "size", "template")
+	term.FlagOnly(cmd, "format", "size", "template")
 	return cmd
 }
 
 // filledSummary describes a volume that has been filled, and warns if it has a single replica.
-func filledSummary(r *console.Remote, made *image.Result) string {
+func filledSummary(r *term.Remote, made *image.Result) string {
 	v := made.Volume
 	if made.Single {
 		fmt.Fprintln(r.Err, OneReplica(v.Name))
@@ -94,7 +94,7 @@ func filledSummary(r *console.Remote, made *image.Result) string {
 // FillFlags adds the flags of a command that fills a new volume.
 func FillFlags(cmd *cobra.Command, f *image.Filling) {
 	cmd.Flags().BoolVar(&f.Resume, "resume", false, "continue an interrupted "+f.What)
-	console.FlagOnly(cmd, "resume")
+	term.FlagOnly(cmd, "resume")
 	ReachFlags(cmd, &f.Reach)
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
 )
@@ -20,7 +20,7 @@ const policyHelp = `
   keep=RULES|all     which of its backups in that store stay (at first: all). 24h,7d,12m
                      keeps the newest of each of 24 hours, 7 days and 12 months`
 
-func volumeDefault(r *console.Remote) *cobra.Command {
+func volumeDefault(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "default [SETTING=VALUE...]", Short: "Show or change how new volumes are backed up",
 		Long:    "Show or change how new volumes are backed up. Existing ones stay as they are.\n" + policyHelp,
@@ -43,7 +43,7 @@ func volumeDefault(r *console.Remote) *cobra.Command {
 	}
 }
 
-func volumeBackup(r *console.Remote) *cobra.Command {
+func volumeBackup(r *term.Remote) *cobra.Command {
 	return jobCommand(r, &cobra.Command{
 		Use: "backup NAME", Short: "Have the cluster back up a volume now", Args: cobra.ExactArgs(1),
 		Long: `Have the cluster back up a volume now, with its group, to the store that
@@ -62,7 +62,7 @@ func volumeBackup(r *console.Remote) *cobra.Command {
 }
 
 // setPolicies changes the policies of volumes, or only has them checked, unless req is nil.
-func setPolicies(ctx context.Context, r *console.Remote, all []*api.Volume, req *api.SetBackupPolicyRequest,
+func setPolicies(ctx context.Context, r *term.Remote, all []*api.Volume, req *api.SetBackupPolicyRequest,
 	dryRun bool) error {
 	if req == nil {
 		return nil

@@ -9,7 +9,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
@@ -24,9 +24,9 @@ type RevertView struct {
 	CopiedBytes int64  `json:"copied_bytes"`
 }
 
-func volumeRevert(r *console.Remote) *cobra.Command {
+func volumeRevert(r *term.Remote) *cobra.Command {
 	var abandon bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "revert VOLUME@SNAPSHOT", Short: "Take a volume back to one of its snapshots", Args: cobra.ExactArgs(1),
 		Long: `Give a volume that nobody uses the content of one of its snapshots. It keeps its name, UUID,
@@ -58,18 +58,18 @@ clone one of the two snapshots, or use --abandon.`,
 	}
 	cmd.Flags().BoolVar(&abandon, "abandon", false,
 		"end an unfinished revert of VOLUME where it is, if it can be neither finished nor undone")
-	console.FlagOnly(cmd, "abandon")
+	term.FlagOnly(cmd, "abandon")
 	consent.Register(cmd)
 	return cmd
 }
 
 // abandon ends an unfinished revert.
-func (v *RevertView) abandon(ctx context.Context, r *console.Remote, consent console.Consent) error {
+func (v *RevertView) abandon(ctx context.Context, r *term.Remote, consent term.Consent) error {
 	meant, err := lookUp(ctx, r, v.Volume)
 	if err != nil {
 		return err
 	}
-	if err := r.Confirm(ctx, consent, console.Question{Word: v.Volume, Always: true, Text: fmt.Sprintf(
+	if err := r.Confirm(ctx, consent, term.Question{Word: v.Volume, Always: true, Text: fmt.Sprintf(
 		"This leaves %s partly reverted, which may damage its file system. It undoes nothing.",
 		v.Volume)}); err != nil {
 		return err

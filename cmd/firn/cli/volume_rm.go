@@ -10,14 +10,14 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
 
-func volumeRm(r *console.Remote) *cobra.Command {
+func volumeRm(r *term.Remote) *cobra.Command {
 	var now bool
-	var consent console.Consent
+	var consent term.Consent
 	cmd := &cobra.Command{
 		Use: "rm NAME...", Short: "Put volumes into the trash, or delete them with --now", Args: cobra.MinimumNArgs(1),
 		Long: `Put volumes into the trash. Their names are free at once, and 'firn trash restore NAME' brings
@@ -52,21 +52,21 @@ A NAME may be a pattern, such as 'test-*'. A volume that cannot be removed does 
 	}
 	consent.RegisterWithDryRun(cmd)
 	cmd.Flags().BoolVar(&now, "now", false, "delete the data immediately, and for good")
-	console.FlagOnly(cmd, "now")
+	term.FlagOnly(cmd, "now")
 	return cmd
 }
 
 // confirmRemoval asks before volumes go into the trash or, if now is set, are deleted.
-func confirmRemoval(ctx context.Context, r *console.Remote, consent console.Consent, all []*api.Volume,
+func confirmRemoval(ctx context.Context, r *term.Remote, consent term.Consent, all []*api.Volume,
 	now bool) error {
 	if v := all[0]; len(all) == 1 && now {
 		return confirmDeletion(ctx, r, consent, v)
 	} else if len(all) == 1 {
-		return r.Confirm(ctx, consent, console.Question{Word: v.Name, Always: true, Text: fmt.Sprintf(
+		return r.Confirm(ctx, consent, term.Question{Word: v.Name, Always: true, Text: fmt.Sprintf(
 			"This puts volume %s (%s) into the trash. It is deleted after a day, or sooner if disks fill up.",
 			v.Name, units.FormatSize(v.SizeBytes))})
 	}
-	q := console.Question{Word: counted(len(all), "volume"), Always: true}
+	q := term.Question{Word: counted(len(all), "volume"), Always: true}
 	q.Text = "This puts " + q.Word + " into the trash. They are deleted after a day, or sooner if disks fill up."
 	if now {
 		q.Text = "This removes " + q.Word + ", all their data and their snapshots for good."
@@ -80,7 +80,7 @@ func confirmRemoval(ctx context.Context, r *console.Remote, consent console.Cons
 	return confirmWithSnapshots(ctx, r, consent, q, all...)
 }
 
-func matchVolumes(ctx context.Context, r *console.Remote, names []string) (all []*api.Volume, err error) {
+func matchVolumes(ctx context.Context, r *term.Remote, names []string) (all []*api.Volume, err error) {
 	err = r.Waiting(ctx, "asking for "+names[0], func(ctx context.Context) (err error) {
 		all, err = r.API().MatchVolumes(ctx, names...)
 		return err
@@ -91,7 +91,7 @@ func matchVolumes(ctx context.Context, r *console.Remote, names []string) (all [
 // changeEach changes the volumes that the user has named, and prints the results. --json is one volume for one plain
 // name, and otherwise a list. Those that were in use are tried again after the others, which may have been their
 // clones.
-func changeEach(ctx context.Context, r *console.Remote, names []string, all []*api.Volume,
+func changeEach(ctx context.Context, r *term.Remote, names []string, all []*api.Volume,
 	change func(*api.Volume) (now *api.Volume, said string, err error)) error {
 	if len(names) == 1 && !client.IsPattern(names[0]) {
 		v, said, err := change(all[0])

@@ -13,7 +13,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
@@ -21,8 +21,8 @@ import (
 	"firn.io/firn/internal/units"
 )
 
-func volumeSet(r *console.Remote) *cobra.Command {
-	var consent console.Consent
+func volumeSet(r *term.Remote) *cobra.Command {
+	var consent term.Consent
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "set NAME... SETTING=VALUE...", Short: "Change settings of volumes", Args: cobra.MinimumNArgs(2),
@@ -60,7 +60,7 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
 			}
 			for _, setting := range others {
 				if value, given := strings.CutPrefix(setting, "snapshots="); given {
-					parsed, err := meta.ParseSchedule(console.AddToList(req.Schedule, value))
+					parsed, err := meta.ParseSchedule(term.AddToList(req.Schedule, value))
 					if err != nil {
 						return err
 					}
@@ -87,7 +87,7 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
 }
 
 // setVolumes has the settings checked for all volumes, and then changes them.
-func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent, names []string,
+func setVolumes(ctx context.Context, r *term.Remote, consent term.Consent, names []string,
 	wanted *api.SetVolumeRequest, policy *api.SetBackupPolicyRequest) error {
 	all, err := matchVolumes(ctx, r, names)
 	if err == nil {
@@ -136,7 +136,7 @@ func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent,
 	})
 }
 
-func awaitCopies(ctx context.Context, r *console.Remote) error {
+func awaitCopies(ctx context.Context, r *term.Remote) error {
 	err := r.API().AwaitCopies(ctx, func(s *api.StatusResponse) {
 		if s.Backlog == nil || len(s.Repairs) == 0 {
 			r.Progress("waiting for the next copy; if this lasts, see `firn health`")
@@ -151,7 +151,7 @@ func awaitCopies(ctx context.Context, r *console.Remote) error {
 }
 
 // planSettings names v in req, and has the settings checked. The plan is nil at an older gateway.
-func planSettings(ctx context.Context, r *console.Remote, v *api.Volume,
+func planSettings(ctx context.Context, r *term.Remote, v *api.Volume,
 	req *api.SetVolumeRequest) (_ *api.VolumePlan, err error) {
 	if req.Name, err = r.API().Ref(ctx, v); err != nil {
 		return nil, err
@@ -165,7 +165,7 @@ func planSettings(ctx context.Context, r *console.Remote, v *api.Volume,
 
 // confirmFewer asks once before replicas go. Each plan is for its volume alone: if several volumes share groups,
 // their plans keep the replicas for each other, but the last change removes them.
-func confirmFewer(ctx context.Context, r *console.Remote, consent console.Consent, all []*api.Volume,
+func confirmFewer(ctx context.Context, r *term.Remote, consent term.Consent, all []*api.Volume,
 	plans map[*api.Volume]*api.VolumePlan, replicas uint32) error {
 	var losing []*api.Volume
 	var names []string
@@ -188,12 +188,12 @@ func confirmFewer(ctx context.Context, r *console.Remote, consent console.Consen
 	if replicas == 1 {
 		text += " With 1 replica, a volume is lost with any of its disks."
 	}
-	return r.Confirm(ctx, consent, console.Question{Items: names,
+	return r.Confirm(ctx, consent, term.Question{Items: names,
 		Text: text + " Other volumes in their groups keep only the replicas that they are set to."})
 }
 
 // applySettings changes the settings, and returns the volume and a line that says what they are now.
-func applySettings(ctx context.Context, r *console.Remote, name string, plan *api.VolumePlan,
+func applySettings(ctx context.Context, r *term.Remote, name string, plan *api.VolumePlan,
 	req *api.SetVolumeRequest, newPolicy bool) (v *api.Volume, said string, err error) {
 	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil ||
 		req.IopsLimit != nil || req.BandwidthLimit != nil
@@ -242,19 +242,19 @@ func applySettings(ctx context.Context, r *console.Remote, name string, plan *ap
 }
 
 // confirmSchedule asks before a volume gets a schedule that keeps fewer snapshots than it has.
-func confirmSchedule(ctx context.Context, r *console.Remote, consent console.Consent, volume, schedule string) error {
+func confirmSchedule(ctx context.Context, r *term.Remote, consent term.Consent, volume, schedule string) error {
 	doomed, err := preview(ctx, r, consent, r.API().Previews.SetSchedule,
 		&api.SetScheduleRequest{Volume: volume, Schedule: schedule})
 	if err != nil || len(doomed.GetSnapshots()) == 0 {
 		return err
 	}
-	return r.Confirm(ctx, consent, console.Question{Items: snapshotLines(doomed.Snapshots),
+	return r.Confirm(ctx, consent, term.Question{Items: snapshotLines(doomed.Snapshots),
 		Text: fmt.Sprintf("This schedule removes %s for good:", counted(len(doomed.Snapshots), "snapshot"))})
 }
 
 // fewerQuestion describes the removal of replicas.
-func fewerQuestion(plan *api.VolumePlan, replicas uint32) console.Question {
-	q := console.Question{Items: plan.ThinnedAlong, Text: fmt.Sprintf("This deletes %s of the groups of %s.",
+func fewerQuestion(plan *api.VolumePlan, replicas uint32) term.Question {
+	q := term.Question{Items: plan.ThinnedAlong, Text: fmt.Sprintf("This deletes %s of the groups of %s.",
 		counted(int(plan.RemovedReplicas), "replica"), plan.Volume.Name)}
 	if replicas == 1 {
 		q.Text += " With 1 replica, the volume is lost with any of its disks."

@@ -8,13 +8,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/await"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
 
-func volumeFollow(r *console.Remote) *cobra.Command {
+func volumeFollow(r *term.Remote) *cobra.Command {
 	var req api.FollowRequest
 	var noWait bool
 	var maxLag string
@@ -46,11 +46,11 @@ are copied. If both sites were written, nothing is changed without --force.`,
 	f.StringVar(&maxLag, "max-lag", "", "warn if it is more than this `TIME` behind (default: two intervals)")
 	f.BoolVar(&req.Force, "force", false, "if both sites were written, give way, and keep a snapshot of this one")
 	f.BoolVar(&noWait, "no-wait", false, "do not wait until it has caught up")
-	console.FlagOnly(cmd, "force")
+	term.FlagOnly(cmd, "force")
 	return cmd
 }
 
-func volumePromote(r *console.Remote) *cobra.Command {
+func volumePromote(r *term.Remote) *cobra.Command {
 	var req api.PromoteRequest
 	cmd := &cobra.Command{
 		Use: "promote VOLUME", Short: "Make a standby writable", Args: cobra.ExactArgs(1),
@@ -80,12 +80,12 @@ last backup. It does not stop the clients there.`,
 	}
 	cmd.Flags().BoolVar(&req.Force, "force", false, "go on although the volume at the other site was not demoted")
 	cmd.Flags().BoolVar(&req.AsIs, "as-is", false, "like --force, but take the applied backup, and do not ask the store")
-	console.FlagOnly(cmd, "force")
-	console.FlagOnly(cmd, "as-is")
+	term.FlagOnly(cmd, "force")
+	term.FlagOnly(cmd, "as-is")
 	return cmd
 }
 
-func volumeDemote(r *console.Remote) *cobra.Command {
+func volumeDemote(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "demote VOLUME [STORE]", Short: "Hand a volume over to its standby", Args: cobra.RangeArgs(1, 2),
 		Long: `Make a last backup of a volume that nobody uses, and turn the volume into a standby. Then run
@@ -105,7 +105,7 @@ firn volume promote at the other site, or here to undo this.`,
 	}
 }
 
-func volumeForgetStandbys(r *console.Remote) *cobra.Command {
+func volumeForgetStandbys(r *term.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "forget-standbys VOLUME", Short: "End the warnings about standbys that are gone", Args: cobra.ExactArgs(1),
 		Example: "  firn volume forget-standbys db",
@@ -124,7 +124,7 @@ func volumeForgetStandbys(r *console.Remote) *cobra.Command {
 	}
 }
 
-func printStep(r *console.Remote, step *api.StandbyStep, text string) error {
+func printStep(r *term.Remote, step *api.StandbyStep, text string) error {
 	return r.Print(JSON(step), func(w io.Writer) { fmt.Fprintln(w, step.Volume, text) })
 }
 

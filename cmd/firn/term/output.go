@@ -1,7 +1,7 @@
-// Package console holds what all firn commands share: input and output, exit codes, how flags are
+// Package term holds what all firn commands share: input and output, exit codes, how flags are
 // set from the environment and files, and calls of the admin API. It does not depend on the parts
 // that serve volumes.
-package console
+package term
 
 import (
 	"bufio"
@@ -13,7 +13,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"golang.org/x/term"
+	xterm "golang.org/x/term"
 
 	"firn.io/firn/api"
 	"firn.io/firn/host/locate"
@@ -45,8 +45,8 @@ type Console struct {
 func System() *Console {
 	c := &Console{
 		In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Search: locate.OnMachine(),
-		terminal:   term.IsTerminal(int(os.Stderr.Fd())),
-		InTerminal: term.IsTerminal(int(os.Stdin.Fd())),
+		terminal:   xterm.IsTerminal(int(os.Stderr.Fd())),
+		InTerminal: xterm.IsTerminal(int(os.Stdin.Fd())),
 	}
 	if c.InTerminal && !c.terminal { // nobody would see a question that only goes to a file
 		c.questions = io.MultiWriter(os.Stderr, os.Stdin)
@@ -59,7 +59,7 @@ func System() *Console {
 func (c *Console) Guard() { c.Err = terminal.Guarded(c.Err) }
 
 // IsTerminal reports whether f is a terminal.
-func IsTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
+func IsTerminal(f *os.File) bool { return xterm.IsTerminal(int(f.Fd())) }
 
 // Print writes v as JSON if --json was given. Otherwise it calls text.
 func (c *Console) Print(v any, text func(w io.Writer)) error {
