@@ -110,7 +110,7 @@ var lattice = map[string][]string{
 	"web/rest/...": {"internal/...", "api", "client", "host/image", "web/rest/routes"},
 
 	"cmd/firn-ucx":  {"cluster/transport/ucx"},
-	"cmd/firn/term": {"internal/...", "api", "client", "host/locate", "host/terminal"},
+	"cmd/firn/term": {"internal/...", "api", "client", "host/locate"},
 	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/term", "control/job", "host/...", "iscsi",
 		"tier/backup", "web"},
 	"cmd/firn": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/...", "host/...", "nbd/client",

@@ -12,7 +12,6 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/web"
@@ -51,7 +50,7 @@ func Attach(c *term.Console) *cobra.Command {
 				return err
 			}
 			o.DefaultGateways, o.Search = !cmd.Flags().Changed("gateway"), c.Search
-			o.Stderr = terminal.Unguarded(c.Err)
+			o.Stderr = term.Unguarded(c.Err)
 			show := func(v attach.View) error { return showAttached(c, o, v) }
 			if foreground {
 				return attach.Keep(cmd.Context(), args[0], &o, log, show)

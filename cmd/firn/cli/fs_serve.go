@@ -10,7 +10,6 @@ import (
 
 	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/nfs"
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -41,7 +40,7 @@ func fsServe(r *term.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			o.Stderr = terminal.Unguarded(r.Err)
+			o.Stderr = term.Unguarded(r.Err)
 			return nfs.Serve(cmd.Context(), clusterOf(r), args[0], o, log)
 		},
 	}

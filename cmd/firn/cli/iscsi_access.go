@@ -12,7 +12,6 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/term"
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -173,7 +172,7 @@ func (f *secretFlag) register(cmd *cobra.Command) {
 // read returns the secret. It comes from a file or from standard input, without the line ending, or
 // is typed at a terminal without being shown.
 func (f *secretFlag) read(c *term.Console) (string, error) {
-	secret, err := terminal.ReadSecret(f.file, c.In, c.Err, c.InTerminal, "Secret")
+	secret, err := term.ReadSecret(f.file, c.In, c.Err, c.InTerminal, "Secret")
 	if err != nil {
 		return "", err
 	}

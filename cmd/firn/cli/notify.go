@@ -10,7 +10,6 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/term"
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfile"
 )
@@ -92,7 +91,7 @@ Mail goes to smtp://HOST (STARTTLS), smtps://HOST (TLS) or smtp+insecure://HOST.
 				path = ""
 			}
 			if err == nil {
-				if text, err = terminal.ReadSecret(path, r.In, r.Err, r.InTerminal, prompt); text == "" && err == nil {
+				if text, err = term.ReadSecret(path, r.In, r.Err, r.InTerminal, prompt); text == "" && err == nil {
 					err = block.Errorf(block.Invalid, "the %s is empty: check its file, or standard input", prompt)
 				}
 			}

@@ -10,7 +10,6 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/term"
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
@@ -112,7 +111,7 @@ func tokenToKeep(r *term.Remote) (string, error) {
 	if r.TokenFile != "" {
 		return r.Token()
 	}
-	text, err := terminal.ReadSecret("", r.In, r.Err, r.InTerminal, "Token")
+	text, err := term.ReadSecret("", r.In, r.Err, r.InTerminal, "Token")
 	if err != nil {
 		return "", err
 	}

@@ -16,7 +16,6 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/rates"
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -142,9 +141,9 @@ press q. Otherwise, and with --once or --json, it is printed once.
 			if err != nil {
 				return err
 			}
-			var screen *terminal.Screen
+			var screen *term.Screen
 			if !once && !r.JSON {
-				if screen, err = terminal.Open(r.In, r.Out); err != nil {
+				if screen, err = term.OpenScreen(r.In, r.Out); err != nil {
 					return err
 				}
 			}
@@ -165,7 +164,7 @@ press q. Otherwise, and with --once or --json, it is printed once.
 
 // live shows the table until the user ends it. While no gateway answers, it shows the last table
 // and the reason.
-func live(ctx context.Context, screen *terminal.Screen, v rates.Cluster,
+func live(ctx context.Context, screen *term.Screen, v rates.Cluster,
 	load func(context.Context) (rates.Cluster, error)) error {
 	var problem error
 	for {

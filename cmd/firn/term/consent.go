@@ -8,7 +8,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
@@ -68,7 +67,7 @@ func (c *Console) Confirm(ctx context.Context, given Consent, q Question) error 
 	c.Progress("")
 	word := cmp.Or(q.Word, "yes")
 	fmt.Fprintf(cmp.Or(c.questions, c.Err), "%s\nType %q to continue: ", text, word)
-	answer, err := terminal.ReadLine(ctx, c.In)
+	answer, err := ReadLine(ctx, c.In)
 	if err != nil {
 		fmt.Fprintln(c.Err) // Ctrl-C and Ctrl-D end no line
 		return block.Errorf(block.Canceled, "no answer, so nothing was changed")

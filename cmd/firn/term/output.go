@@ -17,7 +17,6 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/host/locate"
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
@@ -56,7 +55,7 @@ func System() *Console {
 
 // Guard keeps all that is written to Err from controlling a terminal. Print does the same for Out, which may also
 // carry a disk image.
-func (c *Console) Guard() { c.Err = terminal.Guarded(c.Err) }
+func (c *Console) Guard() { c.Err = Guarded(c.Err) }
 
 // IsTerminal reports whether f is a terminal.
 func IsTerminal(f *os.File) bool { return xterm.IsTerminal(int(f.Fd())) }
@@ -66,10 +65,10 @@ func (c *Console) Print(v any, text func(w io.Writer)) error {
 	if !c.JSON {
 		out := bufio.NewWriter(c.Out) // a tabwriter writes each cell by itself
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-		text(terminal.Guarded(w))
+		text(Guarded(w))
 		return errors.Join(w.Flush(), out.Flush())
 	}
-	return terminal.WriteJSON(c.Out, v)
+	return WriteJSON(c.Out, v)
 }
 
 // errorView is an error as --json writes it to standard error. Exit is the exit code, and Kind is the name of
@@ -96,11 +95,11 @@ func (c *Console) Complain(err error) {
 		return
 	}
 	if !c.JSON {
-		fmt.Fprintf(terminal.Guarded(c.Err), "firn: %v\n", err)
+		fmt.Fprintf(Guarded(c.Err), "firn: %v\n", err)
 		return
 	}
 	// If standard error cannot be written, there is nowhere to report it.
-	_ = terminal.WriteJSON(c.Err, errorView{err.Error(), block.KindOf(err).String(), api.ExitCode(err)})
+	_ = WriteJSON(c.Err, errorView{err.Error(), block.KindOf(err).String(), api.ExitCode(err)})
 }
 
 // progressAfter is how long an operation may take before progress is shown.
@@ -137,7 +136,7 @@ func (c *Console) Waiting(ctx context.Context, what string, fn func(context.Cont
 // clears it.
 func (c *Console) Progress(line string) {
 	if c.terminal {
-		fmt.Fprintf(terminal.Unguarded(c.Err), "\r%s\x1b[K", textfmt.OneLine(line))
+		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K", textfmt.OneLine(line))
 	}
 }
 
@@ -150,6 +149,6 @@ func (c *Console) Warn(text string) {
 // Notice shows a line that stays on a terminal, above the progress.
 func (c *Console) Notice(line string) {
 	if c.terminal {
-		fmt.Fprintf(terminal.Unguarded(c.Err), "\r%s\x1b[K\n", textfmt.OneLine(line))
+		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K\n", textfmt.OneLine(line))
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/configfile"
 	"firn.io/firn/internal/textfile/textfiletest"
 	"firn.io/firn/internal/units"
@@ -44,7 +43,7 @@ func TestForeignTextControlsNothing(t *testing.T) {
 	}
 	var out strings.Builder
 	var back string
-	if err := errors.Join(terminal.WriteJSON(&out, foreign),
+	if err := errors.Join(WriteJSON(&out, foreign),
 		json.Unmarshal([]byte(out.String()), &back)); err != nil ||
 		back != foreign {
 		t.Errorf("JSON changes the value to %q, %v", back, err)

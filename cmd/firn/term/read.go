@@ -1,4 +1,4 @@
-package terminal
+package term
 
 import (
 	"bufio"
@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"golang.org/x/term"
+	xterm "golang.org/x/term"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfile"
@@ -54,7 +54,7 @@ func ReadSecret(path string, in io.Reader, out io.Writer, typed bool, prompt str
 		}
 	case typed:
 		fmt.Fprint(out, prompt+" (not shown): ")
-		text, err = term.ReadPassword(int(os.Stdin.Fd()))
+		text, err = xterm.ReadPassword(int(os.Stdin.Fd()))
 		fmt.Fprintln(out)
 	default:
 		text, err = io.ReadAll(io.LimitReader(in, maxSecretFile+1))

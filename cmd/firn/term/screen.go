@@ -1,6 +1,4 @@
-// Package terminal reads keys, answers and secrets from a terminal, draws on it, and keeps foreign text from
-// controlling it.
-package terminal
+package term
 
 import (
 	"cmp"
@@ -12,7 +10,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"golang.org/x/term"
+	xterm "golang.org/x/term"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -25,11 +23,11 @@ type Screen struct {
 	before  *unix.Termios
 }
 
-// Open takes over the terminal until Close. It returns nil unless both input and output are terminals.
-func Open(input io.Reader, output io.Writer) (*Screen, error) {
+// OpenScreen takes over the terminal until Close. It returns nil unless both input and output are terminals.
+func OpenScreen(input io.Reader, output io.Writer) (*Screen, error) {
 	in, _ := input.(*os.File)
 	out, _ := output.(*os.File)
-	if in == nil || out == nil || !term.IsTerminal(int(in.Fd())) || !term.IsTerminal(int(out.Fd())) {
+	if in == nil || out == nil || !xterm.IsTerminal(int(in.Fd())) || !xterm.IsTerminal(int(out.Fd())) {
 		return nil, nil
 	}
 	before, err := unix.IoctlGetTermios(int(in.Fd()), unix.TCGETS)
@@ -54,7 +52,7 @@ func (s *Screen) Close() {
 
 // Size returns the terminal's size in characters.
 func (s *Screen) Size() (columns, rows int) {
-	columns, rows, _ = term.GetSize(int(s.out.Fd())) // serial lines report 0 x 0
+	columns, rows, _ = xterm.GetSize(int(s.out.Fd())) // serial lines report 0 x 0
 	return cmp.Or(columns, 80), cmp.Or(rows, 24)
 }
 

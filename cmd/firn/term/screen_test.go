@@ -1,4 +1,4 @@
-package terminal
+package term
 
 import (
 	"bytes"
@@ -51,7 +51,7 @@ func TestScreen(t *testing.T) {
 		return *s
 	}
 	before := settings()
-	s, err := Open(program, program)
+	s, err := OpenScreen(program, program)
 	if err != nil || s == nil {
 		t.Fatal(s, err)
 	}
@@ -92,7 +92,7 @@ func TestNoScreenWithoutTerminal(t *testing.T) {
 	t.Parallel()
 	_, program := terminal(t)
 	for in, out := range map[io.Reader]io.Writer{strings.NewReader(""): program, program: io.Discard} {
-		if s, err := Open(in, out); s != nil || err != nil {
+		if s, err := OpenScreen(in, out); s != nil || err != nil {
 			t.Errorf("%v, %v", s, err)
 		}
 	}
