@@ -109,10 +109,11 @@ var lattice = map[string][]string{
 
 	"web/rest/...": {"internal/...", "api", "client", "host/image", "web/rest/routes"},
 
-	"cmd/firn-ucx":  {"cluster/transport/ucx"},
-	"cmd/firn/term": {"internal/...", "api", "client", "host/locate"},
-	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/term", "control/job", "host/...", "iscsi",
-		"tier/backup", "web"},
+	"cmd/firn-ucx":   {"cluster/transport/ucx"},
+	"cmd/firn/await": {"internal/...", "api", "client"},
+	"cmd/firn/term":  {"internal/...", "api", "client", "host/locate"},
+	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/await", "cmd/firn/term", "control/job",
+		"host/...", "iscsi", "tier/backup", "web"},
 	"cmd/firn": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/...", "host/...", "nbd/client",
 		"server/...", "tier"},
 

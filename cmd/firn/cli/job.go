@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/await"
 	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/control/job"
-	"firn.io/firn/host/await"
 	"firn.io/firn/internal/block"
 )
 

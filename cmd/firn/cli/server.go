@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/await"
 	"firn.io/firn/cmd/firn/term"
-	"firn.io/firn/host/await"
 	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
