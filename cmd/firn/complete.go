@@ -12,7 +12,6 @@ import (
 	"firn.io/firn/client"
 	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/attach"
-	"firn.io/firn/host/complete"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -113,14 +112,14 @@ func volumesOrSettings(ctx context.Context, cmd *cobra.Command, r *term.Remote) 
 }
 
 var (
-	volumeNames   = fromAPI(complete.Volumes)
-	trashNames    = fromAPI(complete.Trash)
-	serverNames   = fromAPI(complete.Servers)
-	nodeIDs       = fromAPI(complete.Nodes)
-	diskIDs       = fromAPI(complete.Disks)
-	runningJobs   = fromAPI(complete.Jobs)
-	snapshotNames = fromAPI(complete.Snapshots)
-	targetNames   = fromAPI(complete.Targets)
+	volumeNames   = fromAPI(offerVolumes)
+	trashNames    = fromAPI(offerTrash)
+	serverNames   = fromAPI(offerServers)
+	nodeIDs       = fromAPI(offerNodes)
+	diskIDs       = fromAPI(offerDisks)
+	runningJobs   = fromAPI(offerJobs)
+	snapshotNames = fromAPI(offerSnapshots)
+	targetNames   = fromAPI(offerTargets)
 )
 
 func fromAPI(list func(context.Context, *client.Client) ([]string, error)) listNames {

@@ -14,7 +14,6 @@ import (
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/server"
-	"firn.io/firn/server/announce"
 )
 
 const indexCacheHelp = "memory for caching the indexes of all disks (default: 1/16 of the memory)"
@@ -76,10 +75,10 @@ func newUp(c *term.Console) *cobra.Command {
 				s.NBD, s.API, textfmt.QuotePath(dir))
 			return
 		}
-		a := announce.Gateway{Started: s, Config: &cfg.Frontend}
-		a.Describe(w)
+		a := announcement{Started: s, Config: &cfg.Frontend}
+		a.describe(w)
 		if len(s.Volumes) == 0 && s.Server == "" {
-			fmt.Fprintf(w, "\nno volumes yet: %s\n", a.Creation())
+			fmt.Fprintf(w, "\nno volumes yet: %s\n", a.creation())
 		}
 	})
 	return cmd
@@ -103,7 +102,7 @@ func newGateway(c *term.Console) *cobra.Command {
 	serve(cmd, c, "info", []string{"id", "data", "etcd"}, func(ctx context.Context, p server.Process) error {
 		cfg.Frontend.SSD.Exact = f.Changed("ssd-size")
 		return cfg.Run(ctx, p)
-	}, func(w io.Writer, s server.Started) { announce.Gateway{Started: s, Config: &cfg.Frontend}.Describe(w) })
+	}, func(w io.Writer, s server.Started) { announcement{Started: s, Config: &cfg.Frontend}.describe(w) })
 	return cmd
 }
 

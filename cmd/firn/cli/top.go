@@ -15,7 +15,6 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/term"
-	"firn.io/firn/host/rates"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -25,8 +24,8 @@ import (
 const topNumbers = " %5s %7s %7s %5s %5s %5s %5s %4s %5s "
 
 // writeTop writes the table. If columns is not 0, names are truncated so that lines fit in that many columns.
-func writeTop(w io.Writer, v rates.Cluster, columns int) {
-	var all rates.Rates
+func writeTop(w io.Writer, v clusterRates, columns int) {
+	var all rates
 	for _, g := range v.Gateways {
 		all.ReadsPerSecond += g.ReadsPerSecond
 		all.WritesPerSecond += g.WritesPerSecond
@@ -126,16 +125,16 @@ press q. Otherwise, and with --once or --json, it is printed once.
                    or disks that are busy
   GATEWAY          the gateway that has the volume attached`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			order := rates.Orders[by]
+			order := topOrders[by]
 			if order == nil {
 				return block.Errorf(block.Invalid, "--sort %s: use iops, read, write, latency or name", by)
 			}
-			load := func(ctx context.Context) (rates.Cluster, error) {
+			load := func(ctx context.Context) (clusterRates, error) {
 				answer, err := call(ctx, r, "asking for the activity", r.API().Admin.Activity, &api.ActivityRequest{})
 				if err != nil {
-					return rates.Cluster{}, err
+					return clusterRates{}, err
 				}
-				return rates.Of(answer, order), nil
+				return rankedRates(answer, order), nil
 			}
 			v, err := load(cmd.Context())
 			if err != nil {
@@ -156,7 +155,7 @@ press q. Otherwise, and with --once or --json, it is printed once.
 	}
 	cmd.Flags().BoolVar(&once, "once", false, "print the table once")
 	cmd.Flags().StringVar(&by, "sort", "iops", "order: highest iops, read, write or latency first, or by name")
-	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(rates.Orders)),
+	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(topOrders)),
 		cobra.ShellCompDirectiveNoFileComp)) // fails only if the flag does not exist
 	r.Flags(cmd)
 	return cmd
@@ -164,8 +163,8 @@ press q. Otherwise, and with --once or --json, it is printed once.
 
 // live shows the table until the user ends it. While no gateway answers, it shows the last table
 // and the reason.
-func live(ctx context.Context, screen *term.Screen, v rates.Cluster,
-	load func(context.Context) (rates.Cluster, error)) error {
+func live(ctx context.Context, screen *term.Screen, v clusterRates,
+	load func(context.Context) (clusterRates, error)) error {
 	var problem error
 	for {
 		var b strings.Builder

@@ -9,7 +9,6 @@ import (
 	"unicode/utf8"
 
 	"firn.io/firn/api"
-	"firn.io/firn/host/rates"
 )
 
 // busyCluster has a gateway with three volumes, one without any, and one that does not answer.
@@ -38,7 +37,7 @@ func busyCluster() *api.ActivityResponse {
 
 func TestTopTable(t *testing.T) {
 	var b strings.Builder
-	v := rates.Of(busyCluster(), rates.Orders["iops"])
+	v := rankedRates(busyCluster(), topOrders["iops"])
 	writeTop(&b, v, 80)
 	lines := strings.Split(b.String(), "\n")
 	for _, l := range lines {
@@ -67,7 +66,7 @@ func TestTopOrders(t *testing.T) {
 	for by, want := range map[string]string{"iops": "v r a", "read": "r a v", "write": "v a r", "latency": "a v r",
 		"name": "a r v"} {
 		var got []string
-		for _, vol := range rates.Of(busyCluster(), rates.Orders[by]).Volumes {
+		for _, vol := range rankedRates(busyCluster(), topOrders[by]).Volumes {
 			got = append(got, vol.Name[:1])
 		}
 		if strings.Join(got, " ") != want {
@@ -78,7 +77,7 @@ func TestTopOrders(t *testing.T) {
 
 // TestTopJSON checks that rates are numbers, and that a latency without requests is null, not 0.
 func TestTopJSON(t *testing.T) {
-	text, err := json.Marshal(rates.Of(busyCluster(), rates.Orders["name"]))
+	text, err := json.Marshal(rankedRates(busyCluster(), topOrders["name"]))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,5 +1,4 @@
-// Package rates turns the counters of gateways into rates and latencies, and ranks volumes by them.
-package rates
+package cli
 
 import (
 	"cmp"
@@ -11,8 +10,8 @@ import (
 	"firn.io/firn/internal/apijson"
 )
 
-// Rates holds the request rates, throughput and latencies of clients.
-type Rates struct {
+// rates holds the request rates, throughput and latencies of clients.
+type rates struct {
 	ReadsPerSecond        float64 `json:"reads_per_second"`
 	WritesPerSecond       float64 `json:"writes_per_second"`
 	ReadBytesPerSecond    float64 `json:"read_bytes_per_second"`
@@ -26,7 +25,7 @@ type Rates struct {
 	HitPercent *float64 `json:"hit_percent"`
 }
 
-func ratesOf(a *api.Activity) (v Rates) {
+func ratesOf(a *api.Activity) (v rates) {
 	if a.GetLengthMilliseconds() <= 0 {
 		return v
 	}
@@ -49,10 +48,10 @@ func ratesOf(a *api.Activity) (v Rates) {
 }
 
 // IOPS returns the reads and writes per second.
-func (v *Rates) IOPS() float64 { return v.ReadsPerSecond + v.WritesPerSecond }
+func (v *rates) IOPS() float64 { return v.ReadsPerSecond + v.WritesPerSecond }
 
 // slowest returns the higher of the read and write P99 latencies, or 0.
-func (v *Rates) slowest() float64 {
+func (v *rates) slowest() float64 {
 	var slowest float64
 	for _, s := range []*float64{v.ReadP99Seconds, v.WriteP99Seconds} {
 		if s != nil {
@@ -62,53 +61,53 @@ func (v *Rates) slowest() float64 {
 	return slowest
 }
 
-// Gateway has the rates of all volumes of a gateway.
-type Gateway struct {
+// gatewayRates has the rates of all volumes of a gateway.
+type gatewayRates struct {
 	Gateway string `json:"gateway"`
 	// Problem is why the gateway did not answer. If it is set, the gateway's volumes are not listed.
 	Problem string `json:"problem,omitempty"`
-	Rates
+	rates
 }
 
-// Volume has the rates of an attached volume.
-type Volume struct {
+// volumeRates has the rates of an attached volume.
+type volumeRates struct {
 	Name    string `json:"name"`
 	ID      string `json:"id"`
 	Gateway string `json:"gateway"`
 	Clients uint32 `json:"clients"`
 	HeldBy  string `json:"held_by,omitempty"`
-	Rates
+	rates
 }
 
-// Cluster is the result of `firn top`.
-type Cluster struct {
-	Gateways []Gateway `json:"gateways"`
+// clusterRates is the result of `firn top`.
+type clusterRates struct {
+	Gateways []gatewayRates `json:"gateways"`
 	// Problem is why gateways may be missing.
-	Problem string   `json:"problem,omitempty"`
-	Volumes []Volume `json:"volumes"`
+	Problem string        `json:"problem,omitempty"`
+	Volumes []volumeRates `json:"volumes"`
 }
 
-// Orders maps each value of --sort to its comparison. Every order except "name" puts the largest
+// topOrders maps each value of --sort to its comparison. Every order except "name" puts the largest
 // value first.
-var Orders = map[string]func(a, b *Volume) int{
-	"iops":    func(a, b *Volume) int { return cmp.Compare(b.IOPS(), a.IOPS()) },
-	"read":    func(a, b *Volume) int { return cmp.Compare(b.ReadBytesPerSecond, a.ReadBytesPerSecond) },
-	"write":   func(a, b *Volume) int { return cmp.Compare(b.WrittenBytesPerSecond, a.WrittenBytesPerSecond) },
-	"latency": func(a, b *Volume) int { return cmp.Compare(b.slowest(), a.slowest()) },
-	"name":    func(a, b *Volume) int { return 0 },
+var topOrders = map[string]func(a, b *volumeRates) int{
+	"iops":    func(a, b *volumeRates) int { return cmp.Compare(b.IOPS(), a.IOPS()) },
+	"read":    func(a, b *volumeRates) int { return cmp.Compare(b.ReadBytesPerSecond, a.ReadBytesPerSecond) },
+	"write":   func(a, b *volumeRates) int { return cmp.Compare(b.WrittenBytesPerSecond, a.WrittenBytesPerSecond) },
+	"latency": func(a, b *volumeRates) int { return cmp.Compare(b.slowest(), a.slowest()) },
+	"name":    func(a, b *volumeRates) int { return 0 },
 }
 
-// Of computes the rates, and sorts the volumes by one of [Orders].
-func Of(r *api.ActivityResponse, order func(a, b *Volume) int) Cluster {
-	v := Cluster{Gateways: []Gateway{}, Problem: r.Problem, Volumes: []Volume{}}
+// rankedRates computes the rates, and sorts the volumes by one of [topOrders].
+func rankedRates(r *api.ActivityResponse, order func(a, b *volumeRates) int) clusterRates {
+	v := clusterRates{Gateways: []gatewayRates{}, Problem: r.Problem, Volumes: []volumeRates{}}
 	for _, g := range r.Gateways {
-		v.Gateways = append(v.Gateways, Gateway{g.Gateway, g.Problem, ratesOf(g.All)})
+		v.Gateways = append(v.Gateways, gatewayRates{g.Gateway, g.Problem, ratesOf(g.All)})
 		for _, vol := range g.Volumes {
-			v.Volumes = append(v.Volumes, Volume{vol.Name, vol.Id, g.Gateway, vol.Clients,
+			v.Volumes = append(v.Volumes, volumeRates{vol.Name, vol.Id, g.Gateway, vol.Clients,
 				vol.Activity.HeldBy(), ratesOf(vol.Activity)})
 		}
 	}
-	slices.SortFunc(v.Volumes, func(a, b Volume) int {
+	slices.SortFunc(v.Volumes, func(a, b volumeRates) int {
 		return cmp.Or(order(&a, &b), strings.Compare(a.Name, b.Name), strings.Compare(a.Gateway, b.Gateway))
 	})
 	return v

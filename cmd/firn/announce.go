@@ -1,5 +1,4 @@
-// Package announce works out the commands with which Firn and other programs reach a gateway that has started.
-package announce
+package main
 
 import (
 	"cmp"
@@ -18,8 +17,8 @@ import (
 	"firn.io/firn/server"
 )
 
-// Gateway tells how to use a gateway that has started.
-type Gateway struct {
+// announcement tells how to use a gateway that has started.
+type announcement struct {
 	server.Started
 	Config *server.FrontendConfig
 }
@@ -51,8 +50,8 @@ func self() string {
 	return called(path)
 }
 
-// Describe writes the addresses of the gateway, and commands for its first volumes.
-func (a Gateway) Describe(w io.Writer) {
+// describe writes the addresses of the gateway, and commands for its first volumes.
+func (a announcement) describe(w io.Writer) {
 	firn := self()
 	fmt.Fprintf(w, "NBD   %s%s\n", a.NBD, a.notes())
 	if a.ISCSI != "" {
@@ -91,7 +90,7 @@ func (a Gateway) Describe(w io.Writer) {
 const lastDevice = 15
 
 // mount returns the commands that attach a new volume, make a file system on it and mount that.
-func (a Gateway) mount(firn, volume string) []string {
+func (a announcement) mount(firn, volume string) []string {
 	attach := "sudo " + firn + " attach " + volume
 	if a.NBD != api.DefaultNBD {
 		attach += " --gateway " + textfmt.Quote(textfmt.Element(a.NBD))
@@ -107,7 +106,7 @@ func (a Gateway) mount(firn, volume string) []string {
 }
 
 // notes returns what a client has to know about the NBD address.
-func (a Gateway) notes() string {
+func (a announcement) notes() string {
 	var notes []string
 	if a.Config.AdvertiseNBD == "" && a.NBDEverywhere {
 		notes = append(notes, "and the machine's other addresses")
@@ -128,22 +127,22 @@ func (a Gateway) notes() string {
 }
 
 // apiNote returns a note with the API's advertised address, if that differs from a.API.
-func (a Gateway) apiNote() string {
+func (a announcement) apiNote() string {
 	if a.AdvertisedAPI == "" || a.AdvertisedAPI == a.API {
 		return ""
 	}
 	return "   (others are told " + a.AdvertisedAPI + ")"
 }
 
-// Creation returns the command that creates a first volume.
-func (a Gateway) Creation() string {
+// creation returns the command that creates a first volume.
+func (a announcement) creation() string {
 	return self() + " volume create demo 10G" + a.Config.ClientFlags(a.API)
 }
 
 // commands returns example commands with which other programs use a volume. The commands work unchanged,
 // except for the image file names and, where TLS is required, the folder DIR. device is the number of
 // the NBD device for nbd-client.
-func (a Gateway) commands(of *api.Volume, device int) []string {
+func (a announcement) commands(of *api.Volume, device int) []string {
 	volume := of.Name
 	quoted := textfmt.Quote(a.uri(a.NBD, volume))
 	out := []string{"nbdinfo " + quoted, "nbdcopy disk.img " + quoted}
@@ -177,7 +176,7 @@ func (a Gateway) commands(of *api.Volume, device int) []string {
 }
 
 // uri returns the URI of an export, as libnbd expects it.
-func (a Gateway) uri(addr, volume string) string {
+func (a announcement) uri(addr, volume string) string {
 	scheme, query := "nbd", url.Values{}
 	if a.NBDRequiresTLS {
 		scheme = "nbds"

@@ -1,5 +1,4 @@
-// Package complete asks a cluster for the names that a shell offers. A description may follow a name, after a tab.
-package complete
+package main
 
 import (
 	"cmp"
@@ -11,8 +10,10 @@ import (
 	"firn.io/firn/internal/units"
 )
 
-// Volumes lists the volumes, with their sizes.
-func Volumes(ctx context.Context, c *client.Client) (names []string, err error) {
+// In these lists for a shell, a description may follow a name, after a tab.
+
+// offerVolumes lists the volumes, with their sizes.
+func offerVolumes(ctx context.Context, c *client.Client) (names []string, err error) {
 	answer, err := c.Admin.ListVolumes(ctx, &api.ListVolumesRequest{})
 	for _, v := range answer.GetVolumes() {
 		names = append(names, v.Name+"\t"+units.FormatSize(v.SizeBytes))
@@ -20,8 +21,8 @@ func Volumes(ctx context.Context, c *client.Client) (names []string, err error) 
 	return names, err
 }
 
-// Trash lists the former names of the volumes in the trash.
-func Trash(ctx context.Context, c *client.Client) (names []string, err error) {
+// offerTrash lists the former names of the volumes in the trash.
+func offerTrash(ctx context.Context, c *client.Client) (names []string, err error) {
 	answer, err := c.Trash.List(ctx, &api.ListTrashRequest{})
 	for _, t := range answer.GetVolumes() {
 		names = append(names, t.Was)
@@ -29,8 +30,8 @@ func Trash(ctx context.Context, c *client.Client) (names []string, err error) {
 	return names, err
 }
 
-// Servers lists the servers, with their hosts.
-func Servers(ctx context.Context, c *client.Client) (names []string, err error) {
+// offerServers lists the servers, with their hosts.
+func offerServers(ctx context.Context, c *client.Client) (names []string, err error) {
 	answer, err := c.Servers.ListServers(ctx, &api.ListServersRequest{})
 	for _, s := range answer.GetServers() {
 		names = append(names, s.Name+"\t"+s.Host)
@@ -38,8 +39,8 @@ func Servers(ctx context.Context, c *client.Client) (names []string, err error) 
 	return names, err
 }
 
-// Nodes lists the nodes, with their addresses.
-func Nodes(ctx context.Context, c *client.Client) (ids []string, err error) {
+// offerNodes lists the nodes, with their addresses.
+func offerNodes(ctx context.Context, c *client.Client) (ids []string, err error) {
 	answer, err := c.Admin.ListNodes(ctx, &api.ListNodesRequest{})
 	for _, n := range answer.GetNodes() {
 		ids = append(ids, fmt.Sprintf("%d\t%s", n.Id, n.Addr))
@@ -47,8 +48,8 @@ func Nodes(ctx context.Context, c *client.Client) (ids []string, err error) {
 	return ids, err
 }
 
-// Disks lists the disks, with their sizes and nodes.
-func Disks(ctx context.Context, c *client.Client) (ids []string, err error) {
+// offerDisks lists the disks, with their sizes and nodes.
+func offerDisks(ctx context.Context, c *client.Client) (ids []string, err error) {
 	answer, err := c.Admin.ListNodes(ctx, &api.ListNodesRequest{})
 	for _, n := range answer.GetNodes() {
 		for _, d := range n.Disks {
@@ -58,8 +59,8 @@ func Disks(ctx context.Context, c *client.Client) (ids []string, err error) {
 	return ids, err
 }
 
-// Jobs lists the jobs that are running.
-func Jobs(ctx context.Context, c *client.Client) (ids []string, err error) {
+// offerJobs lists the jobs that are running.
+func offerJobs(ctx context.Context, c *client.Client) (ids []string, err error) {
 	answer, err := c.Jobs.ListJobs(ctx, &api.ListJobsRequest{})
 	for _, j := range answer.GetJobs() {
 		if j.State == api.JobRunning {
@@ -69,8 +70,8 @@ func Jobs(ctx context.Context, c *client.Client) (ids []string, err error) {
 	return ids, err
 }
 
-// Snapshots lists the snapshots of all volumes.
-func Snapshots(ctx context.Context, c *client.Client) (names []string, err error) {
+// offerSnapshots lists the snapshots of all volumes.
+func offerSnapshots(ctx context.Context, c *client.Client) (names []string, err error) {
 	answer, err := c.Snapshots.ListSnapshots(ctx, &api.ListSnapshotsRequest{})
 	for _, s := range answer.GetSnapshots() {
 		names = append(names, s.Volume+"@"+s.Name)
@@ -78,8 +79,8 @@ func Snapshots(ctx context.Context, c *client.Client) (names []string, err error
 	return names, err
 }
 
-// Targets lists the iSCSI targets.
-func Targets(ctx context.Context, c *client.Client) (names []string, err error) {
+// offerTargets lists the iSCSI targets.
+func offerTargets(ctx context.Context, c *client.Client) (names []string, err error) {
 	answer, err := c.ISCSI.ListTargets(ctx, &api.ListTargetsRequest{})
 	for _, t := range answer.GetTargets() {
 		names = append(names, t.Name)

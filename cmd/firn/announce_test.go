@@ -1,4 +1,4 @@
-package announce
+package main
 
 import (
 	"bytes"
@@ -20,11 +20,11 @@ func TestAnnouncedCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
-		a    Gateway
+		a    announcement
 		want []string
 		not  []string
 	}{
-		"loopback": {Gateway{server.Started{NBD: local, API: localAPI},
+		"loopback": {announcement{server.Started{NBD: local, API: localAPI},
 			&server.FrontendConfig{}}, []string{
 			"NBD   127.0.0.1:1001\n",
 			self() + " status --api 127.0.0.1:1002\n",
@@ -35,7 +35,7 @@ func TestAnnouncedCommands(t *testing.T) {
 			"  sudo modprobe nbd && sudo nbd-client 127.0.0.1 1001 /dev/nbd15 -N v -b 512\n",
 			" /dev/nbd14 -N large -b 4096\n",
 		}, []string{"nbds", "[::]"}},
-		"every address": {Gateway{server.Started{NBD: local, API: localAPI, HTTP: local, ISCSI: "127.0.0.1:1003",
+		"every address": {announcement{server.Started{NBD: local, API: localAPI, HTTP: local, ISCSI: "127.0.0.1:1003",
 			NBDEverywhere: true, Targets: map[string]string{"v": "iqn.2026-11.io.firn:v"}},
 			&server.FrontendConfig{}}, []string{
 			"NBD   127.0.0.1:1001   (and the machine's other addresses)\n",
@@ -45,12 +45,12 @@ func TestAnnouncedCommands(t *testing.T) {
 			"  nbdinfo nbd://127.0.0.1:1001/v\n",
 			"  sudo iscsiadm -m discovery -t st -p 127.0.0.1:1003 && sudo iscsiadm -m node -T iqn.2026-11.io.firn:v -l\n",
 		}, []string{"[::]", "0.0.0.0"}},
-		"advertised": {Gateway{server.Started{NBD: "gw1:10809", API: localAPI, NBDEverywhere: true},
+		"advertised": {announcement{server.Started{NBD: "gw1:10809", API: localAPI, NBDEverywhere: true},
 			&server.FrontendConfig{AdvertiseNBD: "gw1:10809"}}, []string{
 			"NBD   gw1:10809\n", "  nbdinfo nbd://gw1:10809/v\n", " sudo nbd-client gw1 10809 /dev/nbd15 -N v -b 512\n",
 			" /dev/nbd14 -N large -b 4096\n",
 		}, []string{"127.0.0.1:1001"}},
-		"TLS": {Gateway{server.Started{NBD: "gw1:10809", API: localAPI, NBDRequiresTLS: true},
+		"TLS": {announcement{server.Started{NBD: "gw1:10809", API: localAPI, NBDRequiresTLS: true},
 			&server.FrontendConfig{NBDTLS: server.NBDTLSConfig{CA: "x"}, AdvertiseNBD: "gw1:10809",
 				TLS: certs.Mutual{Cert: "/my certs/c.pem", Key: "k.pem", CA: "/a.pem"}}}, []string{
 			"NBD   gw1:10809   (TLS; DIR below has ca-cert.pem, client-cert.pem, client-key.pem)\n",
@@ -59,21 +59,21 @@ func TestAnnouncedCommands(t *testing.T) {
 			" --tls-cert '/my certs/c.pem' --tls-key " + here + "/k.pem --tls-ca /a.pem\n",
 			" attach v --gateway gw1:10809 --tls-ca DIR/ca-cert.pem --tls-cert DIR/client-cert.pem --tls-key DIR/client-key.pem\n",
 		}, []string{" nbd://", "nbd-client"}},
-		"unix": {Gateway{server.Started{NBD: "unix:" + socket, API: localAPI},
+		"unix": {announcement{server.Started{NBD: "unix:" + socket, API: localAPI},
 			&server.FrontendConfig{}}, []string{
 			"NBD   unix:" + socket + "\n", "  nbdinfo 'nbd+unix:///v?socket=%2F",
 			"%2Fmy%20socket%2B%2C'\n", " attach v --gateway '\"unix:" + socket + "\"'\n",
 			" sudo nbd-client -unix '" + socket + "' /dev/nbd15 -N v -b 512\n",
 			" /dev/nbd14 -N large -b 4096\n",
 		}, nil},
-		"unix, TLS": {Gateway{server.Started{NBD: "unix:" + socket, API: localAPI, NBDRequiresTLS: true},
+		"unix, TLS": {announcement{server.Started{NBD: "unix:" + socket, API: localAPI, NBDRequiresTLS: true},
 			&server.FrontendConfig{}},
 			[]string{"  nbdinfo 'nbds+unix:///v?socket=", "&tls-certificates=DIR'"}, []string{"qemu-img"}},
 	} {
 		var out bytes.Buffer
 		c.a.Volumes = []*api.Volume{{Name: "v", SizeBytes: 1 << 30, BlockSize: 512, Replicas: 1},
 			{Name: "large", SizeBytes: 1 << 30, BlockSize: 4096, Replicas: 1}}
-		c.a.Describe(&out)
+		c.a.describe(&out)
 		for _, want := range c.want {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%s: no %q in\n%s", name, want, &out)
@@ -94,7 +94,7 @@ func TestFirstVolume(t *testing.T) {
 		"127.0.0.1:7400": self() + " volume create demo 10G",
 		"127.0.0.1:7401": self() + " volume create demo 10G --api 127.0.0.1:7401",
 	} {
-		if got := (Gateway{server.Started{API: api}, &server.FrontendConfig{}}).Creation(); got != want {
+		if got := (announcement{server.Started{API: api}, &server.FrontendConfig{}}).creation(); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
