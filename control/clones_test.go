@@ -67,7 +67,7 @@ func TestFlattenKeepsTheSnapshotOfABackupThatMayRun(t *testing.T) {
 		l.ok(v, err)
 		g.unreadable.Store(meta.BackupPolicyKey(v.ID), true)
 		l.ok(g.startJob(api.JobFlatten, "c"))
-		<-time.After(time.Minute)
+		time.Sleep(time.Minute)
 		g.wantData(snapshotOfBackup, 1)
 		g.unreadable.Clear()
 		if j := g.awaitJobs(); j.State != api.JobDone {

@@ -125,7 +125,7 @@ func (l *lab) ok(_ any, err error) {
 
 func (l *lab) until(what string, holds func() bool) {
 	l.Helper()
-	for end := time.Now().Add(5 * time.Minute); !holds(); <-time.After(100 * time.Millisecond) {
+	for end := time.Now().Add(5 * time.Minute); !holds(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
 			l.Fatal("waited in vain for ", what)
 		}

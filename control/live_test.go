@@ -114,7 +114,8 @@ func (b *liveLab) pins() int {
 
 func (b *liveLab) staysPinned() {
 	b.Helper()
-	if <-time.After(3 * liveEvery); b.pins() != 1 {
+	time.Sleep(3 * liveEvery)
+	if b.pins() != 1 {
 		b.Fatal("the backup is needed, and has no pin")
 	}
 }

@@ -111,10 +111,10 @@ func TestRestoredEtcdDeletesNothingThatLeftTheTrash(t *testing.T) {
 				l.ok(trashAPI{Server: g.Server}.Restore(g.life, &api.RestoreRequest{Name: "c"}))
 				g.write("c", 3)
 				l.ok(nil, g.gateway.Detach(g.life, family[0].ID, false))
-				<-time.After(time.Minute + time.Microsecond) // no sweep of the node is due at this instant
+				time.Sleep(time.Minute + time.Microsecond) // no sweep of the node is due at this instant
 				l.mem.Restore(etcd)
 				remove(g, family)
-				<-time.After(time.Minute)
+				time.Sleep(time.Minute)
 				g.wantData("c", 3)
 				l.ok(trashAPI{Server: g.Server}.Restore(g.life, &api.RestoreRequest{Name: "v"}))
 				g.wantData("v@s", 1)

@@ -63,7 +63,7 @@ func TestViewsFindVolumes(t *testing.T) {
 func TestViewsShareOneSurvey(t *testing.T) {
 	inLab(t, func(l *lab) {
 		g := l.startGateway("gw").populate()
-		<-time.After(10 * time.Minute) // idle volumes are detached
+		time.Sleep(10 * time.Minute) // idle volumes are detached
 		survey := func(int) *clusterSurvey {
 			c, err := g.survey(g.life)
 			if err != nil {
@@ -78,7 +78,8 @@ func TestViewsShareOneSurvey(t *testing.T) {
 		if all[0].latency[all[0].status.Nodes[0].Disks[0].Id].now.Writes.Count == 0 {
 			l.Error("a single disk has no latency")
 		}
-		if <-time.After(maxSurveyAge); survey(0) == all[0] {
+		time.Sleep(maxSurveyAge)
+		if survey(0) == all[0] {
 			l.Error("an old survey is still used")
 		}
 		for _, cut := range []bool{true, false} {

@@ -56,13 +56,13 @@ func TestLimitsAllowABurstAndThenTheirRate(t *testing.T) {
 	limited(t, block.Limits{IOPS: 100, Bandwidth: 1 << 20}, func(t *testing.T, v *Volume, _ func(block.Limits)) {
 		ctx := t.Context()
 		read := func() error { return v.ReadAt(ctx, make([]byte, 512), 0) }
-		<-time.After(time.Hour)
+		time.Sleep(time.Hour)
 		takes(t, 0, 100, read)
 		takes(t, time.Second, 100, read)
 		takes(t, time.Second, 100, func() error { return v.WriteBuf(ctx, payload.New(block.Size), 0, 0) })
 		takes(t, time.Second, 100, func() error { return v.Trim(ctx, 0, block.ChunkBytes, 0) })
 		takes(t, 0, 100, func() error { return v.Flush(ctx) })
-		<-time.After(time.Second)
+		time.Sleep(time.Second)
 		takes(t, 4*time.Second, 3, func() error { return v.WriteAt(ctx, make([]byte, 2<<20), 0, 0) })
 		if held := v.Stats().Limited.Round(time.Millisecond); held != 7*time.Second {
 			t.Errorf("held for %v", held)

@@ -70,7 +70,7 @@ func TestTimeInTheSocketCountsAsHeld(t *testing.T) {
 			nc, ended := pipe(nbd.NewServer(limitedBy(func(ctx context.Context, _ blocktest.Op) {
 				// In a bubble, concurrent timers that are already due crash the race detector (Go issue 78156).
 				if left := hold - *block.HoldOf(ctx); left > 0 {
-					<-time.After(left)
+					time.Sleep(left)
 				}
 			}), nbd.Options{Workers: c.workers}))
 			r := rawOn(t, nc, rawFlags)

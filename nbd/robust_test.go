@@ -42,7 +42,7 @@ func TestStalledHandshake(t *testing.T) {
 			io.ReadFull(nc, make([]byte, wire.GreetingLen))
 			nc.Write(wire.AppendClientFlags(nil, wire.ClientFixedNewstyle))
 			for _, b := range wire.AppendOption(nil, wire.OptGo, make([]byte, 1000)) {
-				<-time.After(time.Second)
+				time.Sleep(time.Second)
 				if _, err := nc.Write([]byte{b}); err != nil {
 					return
 				}
@@ -52,7 +52,7 @@ func TestStalledHandshake(t *testing.T) {
 			io.ReadFull(nc, make([]byte, wire.GreetingLen))
 			nc.Write(wire.AppendClientFlags(nil, wire.ClientFixedNewstyle))
 			for {
-				<-time.After(2 * time.Second)
+				time.Sleep(2 * time.Second)
 				if _, err := nc.Write(wire.AppendOption(nil, wire.OptStartTLS, nil)); err != nil {
 					return
 				}
@@ -145,7 +145,7 @@ func TestStalledClient(t *testing.T) {
 				r := rawOn(t, nc, rawFlags)
 				r.enter("vol", false)
 				// An hour of silence between requests is not a stall.
-				<-time.After(time.Hour)
+				time.Sleep(time.Hour)
 				r.alive()
 				start := time.Now()
 				var wg sync.WaitGroup

@@ -34,7 +34,7 @@ func TestOutageOfEtcdIsLogged(t *testing.T) {
 		looks := len(store.errs)
 		var said strings.Builder
 		stop := watchEtcd(slog.New(slog.NewTextHandler(&said, nil)), store)
-		<-time.After(time.Duration(looks)*etcdPoll + time.Second)
+		time.Sleep(time.Duration(looks)*etcdPoll + time.Second)
 		if err := stop(t.Context()); err != nil || len(store.errs) > 0 {
 			t.Errorf("%v, %d looks are left", err, len(store.errs))
 		}

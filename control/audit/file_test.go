@@ -56,12 +56,12 @@ func TestFileThatFailsForAWhile(t *testing.T) {
 		l, _ := start(t, store, Config{Log: quiet, File: path})
 		ok(t, os.Rename(dir, dir+".away"))
 		l.Record(event("ann", "api", "v", authz.Done))
-		<-time.After(window)
+		time.Sleep(window)
 		if len(stored(t, store, Change)) != 1 {
 			t.Error("etcd waits for the file")
 		}
 		ok(t, os.Rename(dir+".away", dir))
-		<-time.After(window)
+		time.Sleep(window)
 		if got := parse(t, []byte(strings.TrimPrefix(string(read(t, path)), cut+"\n"))); len(got) != 1 {
 			t.Error(got)
 		}

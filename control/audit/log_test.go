@@ -84,7 +84,7 @@ func TestFloodsAreCounted(t *testing.T) {
 			l.Record(event("ann", "api", "payroll", authz.Done))
 			for i := range minutes * each {
 				if i%each == 0 {
-					<-time.After(window)
+					time.Sleep(window)
 					synctest.Wait()
 				}
 				e := flood(fmt.Sprint(i))
@@ -121,7 +121,7 @@ func TestServersShareOneRing(t *testing.T) {
 				})
 			}
 			servers.Wait()
-			<-time.After(3 * storePause)
+			time.Sleep(3 * storePause)
 			if got := stored(t, store, Change); len(got) != want || got[want-1200].Volume != fmt.Sprint(round) {
 				t.Fatalf("round %d leaves %d entries", round, len(got))
 			}
@@ -153,10 +153,10 @@ func TestLossesAreTold(t *testing.T) {
 		if l.Flush(t.Context()) == nil {
 			t.Error("a flush succeeds without etcd")
 		}
-		<-time.After(2 * window)
+		time.Sleep(2 * window)
 		store.SetCut(false)
 		close(out.resume)
-		<-time.After(2 * window)
+		time.Sleep(2 * window)
 		stop()
 		for _, all := range [][]Entry{parse(t, out.Bytes()),
 			append(stored(t, store, Automatic), stored(t, store, Change)...)} {
@@ -192,7 +192,7 @@ func TestSuggestionsOutlastAFlood(t *testing.T) {
 				l.Record(event("eve", "nbd", fmt.Sprint(round, "-", i), authz.WouldRefuse))
 			}
 			l.Record(event("ann", "nbd", fmt.Sprint(min(round, 1)), authz.WouldRefuse))
-			<-time.After(window + time.Second)
+			time.Sleep(window + time.Second)
 		}
 		got, err := Suggestions(t.Context(), store)
 		want := []authz.Grant{{Who: "ann", Role: authz.User, Pattern: "0"}, {Who: "ann", Role: authz.User, Pattern: "1"}}

@@ -42,7 +42,7 @@ func (w world) start(s meta.Store, dir string) (k *Keeper, stop func()) {
 // admits checks who may write, five seconds from now.
 func (w world) admits(k *Keeper, want string) {
 	w.Helper()
-	<-time.After(5 * time.Second)
+	time.Sleep(5 * time.Second)
 	got := ""
 	for _, name := range []string{"a", "b", "c"} {
 		if k.Guard().Allows(authz.Principal{Names: []string{name}}, authz.Write, authz.Volume{}) {

@@ -48,7 +48,7 @@ func (w world) cannotSignIn(k *Keeper, proof string) {
 // may checks the rights of a secret to the volume "db", five seconds from now.
 func (w world) may(k *Keeper, secret, want string) {
 	w.Helper()
-	<-time.After(5 * time.Second)
+	time.Sleep(5 * time.Second)
 	var got []string
 	r := authz.Request{Who: k.guard.Policy().OfToken(secret, ""), Volume: authz.Volume{Name: "db"}}
 	for _, r.Right = range []authz.Right{authz.See, authz.Manage, authz.Monitor, authz.Administer, authz.Replicate} {
@@ -87,14 +87,14 @@ func TestSessionsAndLinksExpire(t *testing.T) {
 	inWorld(t, func(w world) {
 		k := w.gateway()
 		late, session := w.link(k, root, ""), w.signIn(k, w.link(k, root, ""))
-		<-time.After(linkMinutes * time.Minute)
+		time.Sleep(linkMinutes * time.Minute)
 		w.cannotSignIn(k, late)
 		w.may(k, session, adminRights)
 		w.cannotSignIn(k, session)
 		if _, _, err := k.Sessions().Link(w.Context(), k.guard.Policy().OfToken(session, ""), "", 0); err == nil {
 			w.Fatal("a session prolongs itself")
 		}
-		<-time.After(time.Hour - linkMinutes*time.Minute)
+		time.Sleep(time.Hour - linkMinutes*time.Minute)
 		w.may(k, session, "")
 		if w.link(k, root, ""); len(k.guard.Policy().Rules().Sessions) != 1 {
 			w.Fatal("what has expired is kept")

@@ -46,7 +46,7 @@ func newModel(t *testing.T) *model {
 // locked makes a call of the model out of fn.
 func locked[Q, A any](m *model, fn func(Q) (A, error)) func(context.Context, Q) (A, error) {
 	return func(_ context.Context, request Q) (A, error) {
-		<-time.After(time.Second)
+		time.Sleep(time.Second)
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return fn(request)
@@ -208,7 +208,7 @@ func TestRetriesCancelAndTakeover(t *testing.T) {
 			t.Fatal(j, err)
 		}
 		m.with(func() { m.trouble = nil })
-		<-time.After(time.Minute)
+		time.Sleep(time.Minute)
 		m.with(func() {
 			if m.reverted > 0 {
 				t.Error("the revert went on after it was canceled")
@@ -260,7 +260,7 @@ func TestReportedJobs(t *testing.T) {
 			report(block.FormatUUID(block.NewUUID()), api.JobDone, api.JobDone)
 		}
 		r.Wake()
-		<-time.After(time.Second)
+		time.Sleep(time.Second)
 		if jobs, err := r.List(t.Context()); err != nil || len(jobs) != meta.MaxEndedJobs+1 || jobs[0].Id != running {
 			t.Errorf("%d jobs are kept: %v", len(jobs), err)
 		}
@@ -310,7 +310,7 @@ func TestOffloadInTheCommand(t *testing.T) {
 					return response, nil
 				}}
 				err = j.advance(t.Context(), calls.Kinds()[api.JobOffload], bubbleClock{})
-				<-time.After(10 * time.Second)
+				time.Sleep(10 * time.Second)
 			}
 			got := fmt.Sprintf("%s, %d of %d, %d s", j.State, j.Done, j.Total, j.LeftSeconds)
 			if err != nil {

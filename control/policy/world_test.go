@@ -162,7 +162,7 @@ func (w *world) behave(takes time.Duration, trouble error) {
 
 // pass lets time pass, and returns the backups that were begun since the last call.
 func (w *world) pass(d time.Duration) (begun []Order) {
-	<-time.After(d)
+	time.Sleep(d)
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -19,7 +19,7 @@ func TestAwaitReadyEndsWithContext(t *testing.T) {
 			asked := 0
 			err := AwaitReady(ctx, func(context.Context) error {
 				asked++
-				<-time.After(time.Second) // longer than the tick
+				time.Sleep(time.Second) // longer than the tick
 				cancel()
 				return final
 			})

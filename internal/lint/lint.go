@@ -36,6 +36,10 @@ type file struct {
 	ast       *ast.File
 	fset      *token.FileSet
 	source    []byte
+
+	// virtualTime marks the test files of a folder that uses testing/synctest. Syntax cannot tell more,
+	// since a helper in one file starts the bubble for the tests of another.
+	virtualTime bool
 }
 
 // at returns the position p as "path:line".
@@ -108,6 +112,13 @@ func load(root string) ([]*file, error) {
 		})
 		return nil
 	})
+	bubbles := map[string]bool{}
+	for _, f := range files {
+		bubbles[f.dir] = bubbles[f.dir] || f.importName("testing/synctest") != ""
+	}
+	for _, f := range files {
+		f.virtualTime = f.test && bubbles[f.dir]
+	}
 	return files, err
 }
 

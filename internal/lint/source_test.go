@@ -80,7 +80,8 @@ type ban struct {
 }
 
 var bans = []ban{
-	{"time", "Sleep", "wait for the event: a channel, a Loop's After, a deadline", never},
+	{"time", "Sleep", "wait for the event: a channel, a Loop's After, a deadline; or test under synctest",
+		func(f *file) bool { return f.virtualTime }},
 	{"time", "Tick", "use a Loop's After, or time.NewTicker in a shell", never},
 	{"time", "Now", "ask a clock.Clock (internal/clock), so that the simulator can answer", func(f *file) bool {
 		return f.dir == "internal/clock" || measures(f)

@@ -72,7 +72,7 @@ func TestBusy(t *testing.T) {
 		l := NewSystem(clock.System{}, DefaultLimits)
 		defer l.Stop()
 		for range 2 * measureEvery {
-			l.Call(func() { <-time.After(time.Millisecond) })
+			l.Call(func() { time.Sleep(time.Millisecond) })
 		}
 		synctest.Wait() // Call returns before its turn is counted
 		if busy := l.Busy(); busy != 2*measureEvery*time.Millisecond {

@@ -34,7 +34,7 @@ func TestCopyOfARunningDiskGetsOld(t *testing.T) {
 		n := notes(t.TempDir())
 		defer keep(n, "d", dev, fs, slog.New(slog.DiscardHandler)).stop()
 		later := func() sighting {
-			<-time.After(noteInterval)
+			time.Sleep(noteInterval)
 			synctest.Wait()
 			c, err := rawfs.Probe(dev)
 			must(t, err)

@@ -48,7 +48,7 @@ func simulate(t *testing.T, test func(t *testing.T, f *fakeFabric, a, b *Service
 }
 
 func pass(d time.Duration) {
-	<-time.After(d)
+	time.Sleep(d)
 	synctest.Wait()
 }
 
