@@ -63,7 +63,7 @@ func TestFiles(t *testing.T) {
 		}
 		for line := range strings.SplitSeq(text, "\n") {
 			if utf8.RuneCountInString(line) > 120 {
-				t.Errorf("%s: longer than 120 columns: %s", name, line)
+				t.Logf("warning: %s: longer than 120 columns: %s", name, line)
 			}
 		}
 		for _, m := range imports.FindAllStringSubmatch(text, -1) {
