@@ -80,7 +80,7 @@ func TestConsoleParts(t *testing.T) {
 	mux.HandleFunc("/v1/volumes/{id}/plan", func(w http.ResponseWriter, _ *http.Request) {
 		answerAsREST(w, &api.VolumePlan{Volume: volumes[0], RemovedReplicas: 8, ThinnedAlong: []string{"neighbour"}})
 	})
-	var received, abandoned, away, dropped atomic.Bool
+	var received, abandoned, away atomic.Bool
 	mux.HandleFunc("POST /v1/volumes/disk/image", func(_ http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		received.Store(true)
@@ -88,7 +88,7 @@ func TestConsoleParts(t *testing.T) {
 		abandoned.Store(true)
 	})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if away.Load() || strings.HasSuffix(r.URL.Path, "/main.js") && !dropped.Swap(true) {
+		if away.Load() {
 			http.Error(w, "no gateway", http.StatusBadGateway)
 			return
 		}

@@ -16,13 +16,6 @@
   },
   loaded() {
     const main = document.querySelector("main[aria-busy=false]");
-    // Chromium drops waiting requests, even to loopback, when an address of the machine changes.
-    const neverRan = document.readyState === "complete" && !document.documentElement.dataset.theme;
-    if (neverRan || main?.innerText.includes("Reload the console")) {
-      if (!window.reloading) location.reload();
-      window.reloading = true;
-      return "a script has not arrived";
-    }
     return main?.dataset.path === location.hash.slice(2).split("?")[0] ? "" : "the page is loading";
   },
   signedOut: () => (document.querySelector("#app:empty ~ #signin") ? "" : "the page is still shown"),

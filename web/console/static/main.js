@@ -24,6 +24,7 @@ async function refresh() {
 setTheme();
 startSession();
 navigate();
+document.getElementById("unstarted").remove();
 addEventListener("hashchange", () => takeLink(page.hash) || navigate());
 events.addEventListener("changed", refresh);
 document.addEventListener("visibilitychange", () => document.hidden || refresh());

@@ -95,7 +95,7 @@ export class Page {
       const answers = await fetch("main.js", { method: "HEAD" }).then(({ ok }) => ok, () => false);
       if (answers && unreachable) location.reload();
       if (answers) throw new Error(`Reload the console, since it cannot load this page: ${error.message}`);
-      throw Object.assign(new Error("The gateway does not answer."), { status: 0 });
+      throw Object.assign(new Error("The gateway does not answer. This page loads as soon as it does."), { status: 0 });
     }
   }
 
