@@ -62,15 +62,14 @@ func TestHeirs(t *testing.T) {
 	}
 }
 
-// TestSharedFolder gives a folder to a group and, under root, to another user.
-func TestSharedFolder(t *testing.T) {
-	top, uid, gid := t.TempDir(), os.Geteuid(), os.Getegid()
+func TestSharedFolder(t *testing.T) { checkSharedFolder(t, os.Geteuid(), os.Getegid()) }
+
+// checkSharedFolder gives a folder to a user and a group, who must get all that is made in it.
+func checkSharedFolder(t *testing.T, uid, gid int) {
+	top := t.TempDir()
 	outside := filepath.Join(t.TempDir(), "outside")
 	check(t, os.WriteFile(outside, nil, 0o600))
 	before := access(t, outside)
-	if uid == 0 {
-		uid, gid = 65534, 65533
-	}
 	check(t, os.Mkdir(top+"/old", 0o755))
 	check(t, os.Chown(top, uid, gid))
 	check(t, unix.Chmod(top, 0o2770))

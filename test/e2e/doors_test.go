@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -248,43 +247,22 @@ func TestDoorsWithoutEtcd(t *testing.T) {
 	}
 }
 
-// TestLocalUsers runs a server with the settings of a new package. Only root can act as another user; TestPackage
-// does that in a guest.
-func TestLocalUsers(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	s := process.Up(t, dir+"/data", "--volume", "db=8M", "--iscsi", process.Addr(t), "--local-users", "root,firn,@firn")
-	uris := []string{s.URI("db"), "iscsi://" + s.ISCSI + "/" + iqn + "db/0"}
+// upForLocalUsers runs a server with the settings of a new package, and writes to its volume over each protocol.
+func upForLocalUsers(t *testing.T, dir string) (s *process.Role, uris []string) {
+	t.Helper()
+	s = process.Up(t, dir+"/data", "--volume", "db=8M", "--iscsi", process.Addr(t), "--local-users", "root,firn,@firn")
+	uris = []string{s.URI("db"), "iscsi://" + s.ISCSI + "/" + iqn + "db/0"}
 	for _, uri := range uris {
 		process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 7 0 4k", uri)
 	}
-	if os.Geteuid() != 0 {
-		return
+	return s, uris
+}
+
+// TestLocalUsers: the user who runs the server needs no grant.
+func TestLocalUsers(t *testing.T) {
+	t.Parallel()
+	_, uris := upForLocalUsers(t, t.TempDir())
+	for _, uri := range uris {
+		process.Run(t, "qemu-io", "-f", "raw", "-c", "read -P 7 0 4k", uri)
 	}
-	nobody := func(args ...string) process.Result {
-		return process.Try(t, "setpriv",
-			append([]string{"--reuid=65534", "--regid=65534", "--clear-groups"}, args...)...)
-	}
-	want := func(read, write bool) {
-		t.Helper()
-		for _, uri := range uris {
-			r, w := nobody("qemu-io", "-r", "-f", "raw", "-c", "read -P 7 0 4k", uri),
-				nobody("qemu-io", "-f", "raw", "-c", "write 4k 4k", uri)
-			if (r.Exit == 0) != read || (w.Exit == 0) != write {
-				t.Errorf("%s, want %v and %v: %+v, %+v", uri, read, write, r, w)
-			}
-		}
-		// By a relative path, since the folders above the program are closed to that user.
-		if r := process.Try(t, "env", "-i", "-C", dir, "setpriv", "--reuid=65534", "./"+filepath.Base(process.Firn),
-			"volume", "rm", "db", "--now", "--yes", "--api", s.API); r.Exit != 12 {
-			t.Errorf("nobody removes the volume: %+v", r)
-		}
-	}
-	process.Run(t, "install", process.Firn, dir)
-	process.Run(t, "chmod", "755", dir)
-	want(false, false)
-	s.Command("access", "grant", "user:nobody", "read", "db")
-	want(true, false)
-	s.Command("access", "grant", "group:65534", "use", "db")
-	want(true, true)
 }
