@@ -133,15 +133,24 @@ func (p *Process) Await(out *Output, text string) string {
 // Until polls until ok returns true. It is for conditions without an event to wait for.
 func Until(t testing.TB, what string, ok func() bool) {
 	t.Helper()
+	UntilSeen(t, what, func() (any, bool) { return nil, ok() })
+}
+
+// UntilSeen is like Until. look also returns what it has seen, and a failure shows the last of that.
+func UntilSeen(t testing.TB, what string, look func() (seen any, ok bool)) {
+	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	deadline := time.NewTimer(Patience)
 	defer deadline.Stop()
-	for !ok() {
+	for seen, ok := look(); !ok; seen, ok = look() {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
-			t.Fatalf("waited in vain for %s", what)
+			if seen == nil {
+				t.Fatalf("waited in vain for %s", what)
+			}
+			t.Fatalf("waited in vain for %s; last seen:\n%+v", what, seen)
 		}
 	}
 }
