@@ -165,6 +165,7 @@ func TestController(t *testing.T) {
 		}
 		_, err := rpc.CreateVolume(t.Context(), claim(r.Name, nil))
 		wantCode(t, err, codes.AlreadyExists, "origin@")
+		up.Settled()
 		left, err := rpc.ListSnapshots(t.Context(), &csi.ListSnapshotsRequest{})
 		if err != nil || len(left.Entries) > 0 {
 			t.Errorf("snapshots are left: %v, %v", left, err)

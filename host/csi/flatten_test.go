@@ -100,6 +100,7 @@ func TestClaims(t *testing.T) {
 	}
 	must(t, remove(sibling))
 	process.Until(t, "the last clone is flattened", func() bool { return show(id).Parent == "" })
+	up.Settled()
 	up.Command("trash", "empty", "--yes")
 	use(id, hasData)
 

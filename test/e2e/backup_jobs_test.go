@@ -51,7 +51,10 @@ func TestBackupJobs(t *testing.T) {
 	if !strings.Contains(said, "1 of 2 volumes are not backed up") {
 		t.Errorf("the other volume was to get its backup: %s", said)
 	}
-	process.Until(t, "the snapshot to go", func() bool { return !strings.Contains(b.Command("snapshot", "ls"), "vm1") })
+	b.Settled()
+	if out := b.Command("snapshot", "ls"); strings.Contains(out, "vm1") {
+		t.Errorf("the canceled backup has left its snapshot:\n%s", out)
+	}
 	b.Command("backup", "vm1", b.url)
 
 	restore := []string{"restore", b.url, "vm1", "--name", "back"}
@@ -67,6 +70,7 @@ func TestBackupJobs(t *testing.T) {
 	b.Command("restore", b.url, "vm1", "--to", file, "--resume")
 	process.Run(t, "cmp", file, b.file)
 
+	b.Settled()
 	out := b.Command("job", "ls", "--all")
 	if n := regexp.MustCompile(`(?m)^\w{8} .* done `).FindAllString(out, -1); len(n) != 5 {
 		t.Errorf("an import, two backups and two restores are done:\n%s", out)

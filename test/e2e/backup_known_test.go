@@ -110,6 +110,7 @@ func TestLostBackups(t *testing.T) {
 	b.ends(3, "has lost all backups of vm1", "restore", url, "vm1", "--name", "back")
 	b.ends(0, "backed up db.part", "backup", "--all", "--full", url)
 	b.warned("")
+	b.Settled()
 	if out := b.Command("snapshot", "ls", "vm1"); strings.Count(out, " ready ") != 1 || !strings.Contains(out, url) {
 		t.Errorf("after a new start:\n%s", out)
 	}
@@ -124,11 +125,13 @@ func TestLostBackups(t *testing.T) {
 	if out := b.ends(0, "good", "backup", "verify", url); strings.Contains(out, "db.part") {
 		t.Errorf("after all backups of db.part were removed on purpose:\n%s", out)
 	}
-	process.Until(t, "the snapshot of db.part to go", func() bool { // it is listed while it is being removed
-		return !strings.Contains(b.Command("snapshot", "ls"), "db.part")
-	})
+	b.Settled()
+	if out := b.Command("snapshot", "ls"); strings.Contains(out, "db.part") {
+		t.Errorf("the snapshot of db.part is left:\n%s", out)
+	}
 	b.ends(0, "removed vm1@backup-", "backup", "dismiss", "--all", link)
-	if out := b.Command("snapshot", "ls"); strings.Contains(out, " ready ") {
+	b.Settled()
+	if out := b.Command("snapshot", "ls"); strings.Contains(out, "@") {
 		t.Errorf("after the store was dismissed:\n%s", out)
 	}
 }
@@ -190,9 +193,7 @@ func TestSnapshotsOfBackupsEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	process.Until(t, "removed snapshots to go", func() bool {
-		return !strings.Contains(b.Command("snapshot", "ls", "vm1"), "removing")
-	})
+	b.Settled()
 	const others = meta.MaxSnapshots - meta.MaxBackupStores
 	for i := range others {
 		name := fmt.Sprint("vm1@backup-", i)
@@ -238,6 +239,7 @@ func TestBackupOfRenamedVolumes(t *testing.T) {
 	to := filepath.Join(t.TempDir(), "restored")
 	b.Command("restore", b.url, strings.Trim(id, `",`), "--to", to)
 	process.Run(t, "cmp", to, b.file)
+	b.Settled()
 	if out := b.Command("snapshot", "ls"); strings.Count(out, " ready ") != 2 {
 		t.Errorf("each volume should have one snapshot:\n%s", out)
 	}

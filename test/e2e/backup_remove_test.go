@@ -45,7 +45,8 @@ func TestBackupRemove(t *testing.T) {
 		b.warned("")
 	}
 	empty()
-	if out := b.Command("snapshot", "ls", "vm1"); strings.Contains(out, " ready ") { // removing takes a moment
+	b.Settled()
+	if out := b.Command("snapshot", "ls", "vm1"); strings.Contains(out, "backup-") {
 		t.Errorf("a snapshot is left:\n%s", out)
 	}
 	b.Command("backup", "vm1", url)

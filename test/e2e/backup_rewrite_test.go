@@ -36,8 +36,9 @@ func TestBackupOfSameBytes(t *testing.T) {
 	}
 	undo()
 	b.restores(b.file)
-	process.Until(t, "the snapshot that was compared to go", func() bool {
-		return strings.Count(b.Command("snapshot", "ls", "vm1"), "vm1@backup-") == 1
-	})
+	b.Settled()
+	if out := b.Command("snapshot", "ls", "vm1"); strings.Count(out, "vm1@backup-") != 1 {
+		t.Errorf("the snapshot that was compared should be gone:\n%s", out)
+	}
 	b.fails(2, "such as 100M", "backup", "vm1", b.url, "--bandwidth", "fast")
 }

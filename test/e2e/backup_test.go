@@ -47,10 +47,10 @@ func TestBackup(t *testing.T) {
 	if full.Stored < size/2 || more.Stored > 256<<10 {
 		t.Errorf("the first backup stored %d bytes, and the second %d", full.Stored, more.Stored)
 	}
-	process.Until(t, "only the snapshot of the last backup to be left", func() bool {
-		out := old.Command("snapshot", "ls", "vm1")
-		return !strings.Contains(out, full.ID) && strings.Contains(out, more.ID)
-	})
+	old.Settled()
+	if out := old.Command("snapshot", "ls", "vm1"); strings.Contains(out, full.ID) || !strings.Contains(out, more.ID) {
+		t.Errorf("only the snapshot of the last backup should be left:\n%s", out)
+	}
 	if err := old.Stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -125,9 +125,10 @@ func TestBackupsAtOnce(t *testing.T) {
 		p.Await(p.Stdout, "backed up vm1")
 		<-p.Ended()
 	}
-	process.Until(t, "the snapshot of only one backup to be left", func() bool {
-		return strings.Count(up.Command("snapshot", "ls", "vm1"), "vm1@backup-") == 1
-	})
+	up.Settled()
+	if out := up.Command("snapshot", "ls", "vm1"); strings.Count(out, "vm1@backup-") != 1 {
+		t.Errorf("the snapshot of only one backup should be left:\n%s", out)
+	}
 	if out := withoutCluster(t, "backup", "verify", url); strings.Count(out, "good") != 6 {
 		t.Errorf("verify:\n%s", out)
 	}

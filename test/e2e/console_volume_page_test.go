@@ -65,6 +65,7 @@ func TestConsoleTimeLine(t *testing.T) {
 	c.submitAs("firn volume revert db@monday")
 	patternAt(t, s, "db", "read", 2)
 	c.shows(".timeline", "before-revert-")
+	s.Settled()
 	patternAt(t, s, regexp.MustCompile(`db@before-revert-\d+`).FindString(s.Command("job", "ls", "--all", "--json")),
 		"read", 3)
 	if jobs := s.Command("job", "ls", "--all", "--json"); !strings.Contains(jobs, "db@monday") {

@@ -79,6 +79,7 @@ func TestRevertOutlivesCommandAndGateway(t *testing.T) {
 	}
 	second.Command("job", "wait", job.ID)
 	wantRefusal(t, second, 2, "is no clone", "volume", "flatten", "copy")
+	second.Settled()
 	if out := second.Command("job", "ls", "--all"); strings.Count(out, "\n") != 9 || len(runningJobs(t, second)) > 0 {
 		t.Errorf("after an offload, four reverts and a flatten:\n%s", out)
 	}

@@ -67,7 +67,10 @@ func TestPolicy(t *testing.T) {
 		db.Policy.Pruned == "" {
 		t.Errorf("the group has %+v and %+v", db, log)
 	}
-	process.Until(t, "the first snapshot to go", func() bool { return showPolicy(t, s, "db").Snapshots == 1 })
+	s.Settled()
+	if v := showPolicy(t, s, "db"); v.Snapshots != 1 {
+		t.Errorf("the first snapshot should be gone: %+v", v)
+	}
 	withoutCluster(t, "restore", "file://"+dir, "db", "--to", file+".back")
 	process.Run(t, "cmp", file, file+".back")
 	wantRefusal(t, s, 5, "the backups of db", "store", "rm", "near")

@@ -34,6 +34,7 @@ func TestOneServerBecomesThree(t *testing.T) {
 	c.firn("volume", "set", "*", "replicas=3", "--wait", "-y")
 	process.Measured(t, "the longest request while one server becomes three takes %s", load.goesOn())
 	c.firn("snapshot", "create", "db@grown") // at the owner, over TLS
+	process.Settled(t, a.try)
 	a.eventually("health")
 	process.Until(t, "the join in the audit log", func() bool {
 		return strings.Contains(a.try("audit", "--json", "-n", "0").Stdout, `"door": "join"`)

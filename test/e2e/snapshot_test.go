@@ -74,9 +74,10 @@ func checkSnapshots(t testing.TB, volume string, at, other *process.Role) {
 	process.Until(t, "the snapshots are removed", func() bool {
 		return process.Try(t, process.Firn, "snapshot", "rm", volume+"@*day", "--api", at.API).Exit == 0
 	})
-	process.Until(t, "the groups have dropped them", func() bool {
-		return !strings.Contains(at.Command("snapshot", "ls", volume), "day")
-	})
+	at.Settled()
+	if out := at.Command("snapshot", "ls", volume); strings.Contains(out, "day") {
+		t.Errorf("removed snapshots are left:\n%s", out)
+	}
 
 	at.Command("volume", "set", volume, "snapshots=hourly:24,monthly:12")
 	if out := at.Command("snapshot", "ls", volume); !strings.Contains(out, "@hourly-") ||
@@ -130,6 +131,7 @@ func checkSnapshotSets(t testing.TB, volumes [2]string, at, asked [2]*process.Ro
 		})
 	}
 	r := process.Try(t, process.Firn, "snapshot", "create", volumes[0]+"@new", volumes[1]+"@0", "--api", asked[0].API)
+	asked[0].Settled()
 	if r.Exit != 4 || strings.Contains(asked[0].Command("snapshot", "ls"), "@new") {
 		t.Errorf("a set with a name that is taken: exit %d, %s", r.Exit, r.Stderr)
 	}
