@@ -25,9 +25,9 @@ func httpStatus(url string) int {
 // less than a second, so a single answer may be wrong on a busy machine.
 func awaitPage(t testing.TB, url string, status int, text string) {
 	t.Helper()
-	process.Until(t, fmt.Sprintf("%s to answer %d and %q", url, status, text), func() bool {
+	process.UntilSeen(t, fmt.Sprintf("%s to answer %d and %q", url, status, text), func() (any, bool) {
 		code, body := httpGet(url)
-		return code == status && strings.Contains(body, text)
+		return fmt.Sprint(code, " ", body), code == status && strings.Contains(body, text)
 	})
 }
 
@@ -35,13 +35,13 @@ func awaitPage(t testing.TB, url string, status int, text string) {
 // that the last client has ended.
 func onceIdle(t testing.TB, s *process.Role, args ...string) {
 	t.Helper()
-	process.Until(t, fmt.Sprintf("the last client to leave before %v", args), func() bool {
+	process.UntilSeen(t, fmt.Sprintf("the last client to leave before %v", args), func() (any, bool) {
 		r := process.Try(t, process.Firn, append(args, "--api", s.API)...)
 		early := r.Exit == 5 && strings.Contains(r.Stderr, "client")
 		if r.Exit != 0 && !early {
 			t.Fatalf("%v: exit %d\n%s%s", args, r.Exit, r.Stdout, r.Stderr)
 		}
-		return r.Exit == 0
+		return r, r.Exit == 0
 	})
 }
 

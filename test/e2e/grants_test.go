@@ -42,9 +42,9 @@ func (p person) gets(at *process.Role, line string, exit int, text string) strin
 
 func (p person) awaits(at *process.Role, line string, exit int, text string) {
 	p.t.Helper()
-	process.Until(p.t, "firn "+line+" to say "+text, func() bool {
+	process.UntilSeen(p.t, "firn "+line+" to say "+text, func() (any, bool) {
 		r := p.try(at, line)
-		return r.Exit == exit && strings.Contains(r.Stdout+r.Stderr, text)
+		return r, r.Exit == exit && strings.Contains(r.Stdout+r.Stderr, text)
 	})
 }
 

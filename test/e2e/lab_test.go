@@ -200,12 +200,12 @@ func (m *labMachine) awaitEtcd(voters, learners int) {
 // io runs one command of qemu-io on a volume, as soon as the machine's gateway can have it.
 func (m *labMachine) io(volume, command string) {
 	m.t.Helper()
-	process.Until(m.t, command, func() bool {
+	process.UntilSeen(m.t, command, func() (any, bool) {
 		r := process.Try(m.t, "ip", m.line("qemu-io", "-f", "raw", "-c", command, "nbd://127.0.0.1/"+volume)...)
 		if r.Exit != 0 && !strings.Contains(r.Stderr, "can't open device") {
 			m.t.Fatalf("%s on %s: %+v", command, volume, r)
 		}
-		return r.Exit == 0
+		return r, r.Exit == 0
 	})
 }
 

@@ -19,8 +19,9 @@ import (
 // succeeds repeats a command that may find a client which has just left.
 func succeeds(t *testing.T, at *process.Role, args ...string) {
 	t.Helper()
-	process.Until(t, fmt.Sprint(args), func() bool {
-		return process.Try(t, process.Firn, append(args, "--api", at.API)...).Exit == 0
+	process.UntilSeen(t, fmt.Sprint(args), func() (any, bool) {
+		r := process.Try(t, process.Firn, append(args, "--api", at.API)...)
+		return r, r.Exit == 0
 	})
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -59,17 +58,10 @@ func metric(t testing.TB, s *process.Role, name string) float64 {
 func awaitOutput(t testing.TB, s *process.Role, query string, exit int, texts ...string) string {
 	t.Helper()
 	var r process.Result
-	done := false
-	defer func() {
-		if !done {
-			t.Logf("the last `firn %s`: exit %d\n%s%s", query, r.Exit, r.Stdout, r.Stderr)
-		}
-	}()
-	process.Until(t, fmt.Sprintf("`firn %s` to end with %d and print %q", query, exit, texts), func() bool {
+	process.UntilSeen(t, fmt.Sprintf("`firn %s` to end with %d and print %q", query, exit, texts), func() (any, bool) {
 		r = process.Try(t, process.Firn, append(strings.Fields(query), "--api", s.API)...)
-		done = r.Exit == exit &&
+		return r, r.Exit == exit &&
 			!slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(r.Stdout, text) })
-		return done
 	})
 	return r.Stdout
 }

@@ -37,9 +37,9 @@ func startTogether(all []*labMachine, args ...string) {
 
 func (m *labMachine) waitsFor(text string) {
 	m.t.Helper()
-	process.Until(m.t, text, func() bool {
+	process.UntilSeen(m.t, text, func() (any, bool) {
 		r := m.try("health")
-		return strings.Contains(r.Stdout+r.Stderr, text)
+		return r, strings.Contains(r.Stdout+r.Stderr, text)
 	})
 }
 

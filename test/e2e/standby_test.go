@@ -57,9 +57,9 @@ func (s standbySite) refuses(text string, args ...string) {
 // says waits until a command prints text.
 func (s standbySite) says(text string, args ...string) {
 	s.t.Helper()
-	process.Until(s.t, text, func() bool {
+	process.UntilSeen(s.t, text, func() (any, bool) {
 		out := process.Try(s.t, process.Firn, append(args, "--api", s.API)...).Stdout
-		return strings.Contains(strings.Join(strings.Fields(out), " "), text)
+		return out, strings.Contains(strings.Join(strings.Fields(out), " "), text)
 	})
 }
 
