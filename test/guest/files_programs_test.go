@@ -11,10 +11,6 @@ import (
 	"firn.io/firn/test/process"
 )
 
-// fewTranslations is for the kernel's command line. QEMU translates code anew for each address that it
-// has, so without random addresses, programs start several times as fast.
-const fewTranslations = "norandmaps"
-
 // fileRounds runs the script /$1 for client $2 again and again, with the number of the round. It counts
 // the rounds that pass, and prints a line for each other one. It gives up when more rounds have failed than
 // throughFailovers has failovers.
@@ -202,7 +198,7 @@ select total, count(distinct seen) from counter, log`
 func TestProgramsOnSharedFiles(t *testing.T) {
 	cluster := process.Up(t, t.TempDir())
 	cluster.Command("fs", "create", "home", "512M")
-	cfg := Config{CPUs: 1, Append: fewTranslations, Programs: []string{"git", "make", "tcc", "sqlite3"},
+	cfg := Config{CPUs: 1, Programs: []string{"git", "make", "tcc", "sqlite3"},
 		Links: map[string]string{"/bin/git-upload-pack": "git"}, Files: map[string]string{},
 		Texts: map[string]string{"/rounds": fileRounds, "/origin": gitOrigin, "/git": gitRound,
 			"/usr/share/git-core/templates/description": "",

@@ -58,7 +58,7 @@ func bootBesideStock(t *testing.T, cfg Config) (*fileGuest, *process.Role) {
 	}
 	cluster := process.Up(t, t.TempDir())
 	cluster.Command("fs", "create", "home", fmt.Sprint(gib, "G"))
-	cfg.CPUs, cfg.MemoryMiB, cfg.Append, cfg.Disks = 1, 2048, fewTranslations, []string{disk}
+	cfg.CPUs, cfg.MemoryMiB, cfg.Disks = 1, 2048, []string{disk}
 	cfg.Texts["/stock"] = stockStart
 	g := bootFileGuest(t, cluster, cfg)
 	g.Run("sh /stock")

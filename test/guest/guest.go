@@ -264,9 +264,11 @@ func (g *Guest) start(k *kernel, cfg Config, ramdisk, socket string) {
 }
 
 // commandLine returns the kernel's command line. It disables the boot-time timer check, which would panic
-// on a busy host.
+// on a busy host. QEMU translates code anew for each address that it has, so without random addresses, programs
+// start several times as fast.
 func commandLine(cfg Config) string {
-	const always = "console=ttyS0 panic=1 oops=panic mitigations=off no_timer_check quiet loglevel=4 "
+	const always = "console=ttyS0 panic=1 oops=panic mitigations=off no_timer_check quiet loglevel=4 " +
+		"norandmaps cryptomgr.notests "
 	return strings.TrimSpace(always + cfg.Append)
 }
 
