@@ -140,7 +140,7 @@ var marks = regexp.MustCompile(`\b(TO` + `DO|FIX` + `ME|XX` + `X|HA` + `CK)\b|no
 
 func TestNothingUnfinished(t *testing.T) {
 	for _, f := range repository(t) {
-		if f.generated || f.path == "test/process/long.go" { // the one place that may skip a test, as deferred
+		if f.generated {
 			continue
 		}
 		for i, line := range strings.Split(string(f.source), "\n") {
