@@ -147,7 +147,7 @@ var owners = map[string][]string{
 	"github.com/anishathalye/porcupine": {"test", "cluster", "gateway"},
 	"github.com/chromedp":               {"test", "bench"},
 	"github.com/allegro/bigcache":       {"cache"},
-	"github.com/klauspost/compress":     {"tier", "host/image"},
+	"github.com/klauspost/compress":     {"tier", "host/image", "test/released"},
 	"github.com/minio/minio-go":         {"tier"},
 	"golang.org/x/crypto/x509roots":     {"tier"},
 	"gopkg.in/ini.v1":                   {"tier"},

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"firn.io/firn/test/process"
+	"firn.io/firn/test/released"
 )
 
 // TestKeptStore opens a store as commit b281c12f wrote it. The clone vm has backups of format 3, with 11 objects in a
@@ -13,7 +14,7 @@ import (
 func TestKeptStore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	unpack(t, "testdata/stores/format3.tar.zst", dir)
+	released.Unpack(t, "testdata/stores/format3.tar.zst", dir)
 	s := process.Up(t, t.TempDir())
 	s.Command("store", "add", "far", "file://"+dir)
 	wantAllOf(t, s.Command("restore", "far", "--all", "--yes"), "template base", "LUN 0", "alice")

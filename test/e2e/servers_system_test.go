@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"firn.io/firn/test/released"
 )
 
 // TestAllServersAreExchanged makes one server five, and then three others. A spare one takes a dead one's vote.
@@ -60,7 +62,7 @@ func TestReleasedServerGrows(t *testing.T) {
 	for _, commit := range []string{"e341eb7", "55e4ca8"} {
 		t.Run(commit, func(t *testing.T) {
 			a := newServerLab(t).machine()
-			unpack(t, "testdata/"+commit+".tar.zst", a.data())
+			released.Unpack(t, "../released/testdata/"+commit+".tar.zst", a.data())
 			var args []string
 			if _, err := os.Stat(a.data() + "/cold"); err == nil {
 				args = []string{"--tier", "file://" + a.data() + "/cold"}
@@ -68,7 +70,7 @@ func TestReleasedServerGrows(t *testing.T) {
 			b := a.up(args...).grow(2)[0]
 			a.eventually("server", "can-stop")
 			a.server.Kill()
-			released(t, b.dir+"/want", 16<<20, 1, [][2]int{{0, 64}, {1500, 1560}, {4095, 4096}})
+			released.Image(t, b.dir+"/want", 16<<20, 1, [][2]int{{0, 64}, {1500, 1560}, {4095, 4096}})
 			b.io("demo", "read 0 4k")
 			b.run("nbdcopy", "nbd://127.0.0.1/demo", "got")
 			b.run("cmp", "want", "got")
