@@ -14,7 +14,7 @@ import (
 
 // release is the version of this source, or of the next release. Packages take their version from here, and
 // the release's tag is "v" followed by this number.
-const release = "0.4.0"
+const release = "0.5.0"
 
 // revision is the commit that `make` built. The linker sets it for builds in which Go does not
 // record the commit (GOFLAGS=-buildvcs=false, `go run`).
