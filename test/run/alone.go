@@ -16,7 +16,9 @@ import (
 // eachAlone runs the tests of the current part, each in a process of its own.
 func (r *runner) eachAlone() {
 	var tests []test
-	for i, t := range slices.DeleteFunc(slices.Clone(r.chosen), func(t test) bool { return t.part != r.part }) {
+	// The simulator's tests without a tag have run as units. They are worth repeating only with more seeds.
+	elsewhere := func(t test) bool { return t.part != r.part || t.level == untagged && r.level < system }
+	for i, t := range slices.DeleteFunc(slices.Clone(r.chosen), elsewhere) {
 		if i%r.shares == r.share-1 {
 			tests = append(tests, t)
 		}
@@ -70,7 +72,8 @@ type processors struct{ free, all int64 }
 func (p *processors) haveRoom() bool {
 	text, _ := os.ReadFile("/proc/stat") // without it, there is no room
 	var user, nice, system, idle, iowait, irq, softirq, steal int64
-	fmt.Sscanf(string(text), "cpu %d %d %d %d %d %d %d %d", &user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal)
+	fmt.Sscanf(string(text), "cpu %d %d %d %d %d %d %d %d",
+		&user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal)
 	last := *p
 	*p = processors{nice + idle, user + nice + system + idle + iowait + irq + softirq + steal}
 	return 3*(p.free-last.free) > p.all-last.all
@@ -88,7 +91,7 @@ func (r *runner) build(tests []test) bool {
 	}
 	firn := filepath.Join(r.dir, "firn")
 	for _, t := range tests {
-		if t.level > untagged && !once(firn, "firn", func() error { return process.Build(firn) }) ||
+		if t.level > untagged && t.part != "sim" && !once(firn, "firn", func() error { return process.Build(firn) }) ||
 			!once(r.program(t), t.dir, command("go", "test", "-c", noVet, "-ldflags=-w", "-tags", levels[r.level].tag,
 				"-o", r.program(t), "./"+t.dir)) {
 			return false

@@ -18,7 +18,8 @@ func (r *runner) fuzz() {
 	for _, t := range all {
 		if r.step(t.dir+" "+t.name, func() error {
 			if tags := "-tags=" + levels[t.level].tag; built != tags+t.dir {
-				if err := command("go", "test", "-c", noVet, tags, "-fuzz", ".", "-o", program, "./"+t.dir)(); err != nil {
+				build := command("go", "test", "-c", noVet, tags, "-fuzz", ".", "-o", program, "./"+t.dir)
+				if err := build(); err != nil {
 					return err
 				}
 				built = tags + t.dir

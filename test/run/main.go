@@ -24,7 +24,7 @@ type target struct {
 var targets = map[string]target{
 	"check":  {untagged, "format vet unit"},
 	"test":   {smoke, "tools format vet unit smoke"},
-	"ci":     {e2e, "tools removed staticcheck race e2e"}, // after `make test`
+	"ci":     {e2e, "tools removed staticcheck race sim e2e"}, // after `make test`
 	"system": {system, "tools smoke e2e life guest sim ucx"},
 	"long": {long,
 		"tools format vet removed staticcheck unit race smoke e2e life guest sim ucx fuzz chart mutants"},

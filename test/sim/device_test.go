@@ -1,14 +1,13 @@
+//go:build e2e || system || long
+
 package sim
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"testing"
 	"time"
 )
-
-var devices = flag.Bool("devices", false, "TestSeed runs on raw devices")
 
 // TestDevices runs a tenth of the seeds again, with most disks on raw devices.
 func TestDevices(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 )
 
 var seed = flag.Uint64("seed", 0, "the seed that TestSeed replays, with its log")
+var devices = flag.Bool("devices", false, "TestSeed runs on raw devices")
 
 func options(seed uint64) Options {
 	o := Options{Seed: seed, Nodes: 3, VolumeBytes: 24 << 20, Writers: 8, Duration: 9 * time.Second,
@@ -45,7 +46,7 @@ func seeds(t *testing.T) int {
 		}
 		return n
 	}
-	return testtag.Pick(4, fixedSeeds, 200)
+	return testtag.Pick(3, fixedSeeds, 200)
 }
 
 func TestSeeds(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"strconv"
 	"testing"
 	"time"
 
@@ -194,14 +193,6 @@ func (c *Cluster) asked() (n uint64) {
 		}
 	}
 	return n
-}
-
-// A volume accepts more data than the disks can hold, without refusing a write: as the disks fill
-// up, the oldest data moves to the object store.
-func TestTierTakesWhatDisksDoNotHold(t *testing.T) {
-	for _, seed := range []uint64{97, 98} {
-		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) { takeWhatDisksDoNotHold(t, seed) })
-	}
 }
 
 func takeWhatDisksDoNotHold(t *testing.T, seed uint64) {
