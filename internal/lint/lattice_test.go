@@ -3,6 +3,7 @@ package lint
 import (
 	"sort"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -157,18 +158,23 @@ var owners = map[string][]string{
 	"github.com/container-storage-interface/spec": {"host/csi", "test/guest"},
 }
 
-func repository(t *testing.T) []*file {
-	t.Helper()
+// parsed is shared by all tests, which must not change it.
+var parsed = sync.OnceValues(func() ([]*file, error) {
 	dir, err := root()
 	if err != nil {
-		t.Fatal(err)
+		return nil, err
 	}
-	files, err := load(dir)
+	return load(dir)
+})
+
+func repository(t *testing.T) []*file {
+	t.Helper()
+	files, err := parsed()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(files) < 10 {
-		t.Fatalf("only %d Go files below %s", len(files), dir)
+		t.Fatalf("only %d Go files", len(files))
 	}
 	return files
 }

@@ -219,7 +219,8 @@ func TestSeeds(t *testing.T) {
 			return
 		}
 		v := w.violations[0]
-		replay := fmt.Sprintf("go test -tags system ./test/life -run TestSeeds -v -seed %d -steps %d", seed, w.climate.steps)
+		replay := fmt.Sprintf("go test -tags system ./test/life -run TestSeeds -v -seed %d -steps %d", seed,
+			w.climate.steps)
 		if *firnPath != "" {
 			replay += " -firn " + *firnPath
 		}
