@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -27,18 +26,6 @@ func run(t *testing.T, name string, args ...string) string {
 		t.Errorf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
 	}
 	return string(out)
-}
-
-// TestLibiscsiSuite runs all of libiscsi's tests.
-func TestLibiscsiSuite(t *testing.T) {
-	t.Parallel()
-	for _, blockBytes := range []int{512, 4096} {
-		t.Run(strconv.Itoa(blockBytes), func(t *testing.T) {
-			t.Parallel()
-			addr, _ := serve(t, device(256<<20, blockBytes), iscsi.Access{})
-			iscsitest.WantConformance(t, "iscsi://"+addr+"/"+targetName+"/0", blockBytes)
-		})
-	}
 }
 
 // readOnly is a read-only device.

@@ -2,7 +2,6 @@ package iscsitest
 
 import (
 	"context"
-	"errors"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -50,22 +49,11 @@ func Libiscsi(t testing.TB, tests string, urls ...string) (v Verdict) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	var out []byte
-	var err error
-	var m [][]byte
-	// The program exits with 1 if a test failed, and its report has the details. Version 1.19
-	// sometimes damages its heap and is then killed by a signal. In that case the tests are run
-	// again, and the log says so.
-	for try := 0; try < 3 && m == nil; try++ {
-		out, err = exec.CommandContext(ctx, "iscsi-test-cu",
-			append([]string{"-d", "-n", "-t", tests}, urls...)...).CombinedOutput()
-		m = summary.FindSubmatch(out)
-		var ended *exec.ExitError
-		if m != nil || ctx.Err() != nil || !errors.As(err, &ended) || ended.Exited() {
-			break
-		}
-		t.Logf("measured: iscsi-test-cu %s ended by itself: %v", tests, err)
-	}
+	// The program exits with 1 if a test failed, and its report has the details. Once in some hundred
+	// runs, version 1.19 damages its heap and ends with "free(): invalid".
+	out, err := exec.CommandContext(ctx, "iscsi-test-cu",
+		append([]string{"-d", "-n", "-t", tests}, urls...)...).CombinedOutput()
+	m := summary.FindSubmatch(out)
 	if m == nil {
 		t.Fatalf("iscsi-test-cu gave no summary: %v\n%s", err, out)
 	}

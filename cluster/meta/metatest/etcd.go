@@ -22,9 +22,6 @@ import (
 	"firn.io/firn/internal/accept/accepttest"
 )
 
-// startTries is how many times StartEtcd tries to start its servers, each time on new ports.
-const startTries = 4
-
 // Etcd is a real etcd server in its own process, alone or as a member of a cluster.
 type Etcd struct {
 	// Endpoint is where clients connect.
@@ -95,35 +92,26 @@ func start(t testing.TB, n int, program func(args ...string) *exec.Cmd) []*Etcd 
 		t.Cleanup(e.Kill)
 		members = append(members, e)
 	}
-	for range startTries {
-		var cluster []string
-		for _, e := range members {
-			e.Endpoint, e.peer = "http://"+freePort(t), "http://"+freePort(t)
-			cluster = append(cluster, e.name+"="+e.peer)
-		}
-		var failed atomic.Bool
-		var started sync.WaitGroup // each member waits for the others
-		for _, e := range members {
-			e.cluster = strings.Join(cluster, ",")
-			started.Go(func() {
-				if !e.start(t) {
-					failed.Store(true)
-				}
-			})
-		}
-		started.Wait()
-		if !failed.Load() {
-			return members
-		}
-		for _, e := range members {
-			e.Kill()
-			if err := os.RemoveAll(e.dir); err != nil {
-				t.Fatal(err)
-			}
-		}
+	var cluster []string
+	for _, e := range members {
+		e.Endpoint, e.peer = "http://"+freePort(t), "http://"+freePort(t)
+		cluster = append(cluster, e.name+"="+e.peer)
 	}
-	t.Fatalf("etcd did not start; it said:\n%s", members[0].output.String())
-	return nil
+	var failed atomic.Bool
+	var started sync.WaitGroup // each member waits for the others
+	for _, e := range members {
+		e.cluster = strings.Join(cluster, ",")
+		started.Go(func() {
+			if !e.start(t) {
+				failed.Store(true)
+			}
+		})
+	}
+	started.Wait()
+	if failed.Load() {
+		t.Fatalf("etcd did not start; it said:\n%s", members[0].output.String())
+	}
+	return members
 }
 
 // Pause stops the server without ending it, like a paused machine, until Resume.
