@@ -40,7 +40,7 @@ func TestRestoreIntoAFullCluster(t *testing.T) {
 	process.Run(t, "qemu-io", "-f", "raw", "-c", fmt.Sprintf("read -P 7 0 %dM", mib), b.URI("back"))
 }
 
-// TestOtherBackupTools runs what docs/reference/backup.md says about other tools, in the long variant.
+// TestOtherBackupTools runs what docs/reference/backup.md says about other tools.
 func TestOtherBackupTools(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

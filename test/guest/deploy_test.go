@@ -1,4 +1,4 @@
-//go:build system || long
+//go:build e2e || system || long
 
 package guest
 
@@ -94,4 +94,14 @@ func TestNeedrestart(t *testing.T) {
 	if got != "dbus firn-node firn-attach@db firn-fs@home " {
 		t.Errorf("left alone: %q", got)
 	}
+}
+
+// deployed returns the text of a file in deploy/systemd.
+func deployed(t testing.TB, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("../../deploy/systemd", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }

@@ -15,16 +15,6 @@ import (
 	"firn.io/firn/test/process"
 )
 
-// deployed returns the text of a file in deploy/systemd.
-func deployed(t testing.TB, name string) string {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../../deploy/systemd", name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
-}
-
 // fstab returns the line of docs/guide/hosts.md that mounts a volume at boot.
 func fstab(t testing.TB) string {
 	t.Helper()

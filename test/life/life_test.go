@@ -1,11 +1,10 @@
-//go:build system || long
+//go:build e2e || system || long
 
 package life
 
 import (
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -20,15 +19,14 @@ import (
 )
 
 var (
-	seedList    = flag.String("seed", "", "run these seeds, separated by commas, instead of the fixed ones")
-	freshCount  = flag.Int("fresh", testtag.Pick(0, 0, 10), "how many fresh seeds to add")
-	stepCount   = flag.Int("steps", 0, "steps of each run (default: those of its climate)")
-	firnPath    = flag.String("firn", "", "the program under test (default: built from this tree)")
-	releasePath = flag.String("release", "", "a build of "+faultyRelease+" (default: built from the history)")
-	goOn        = flag.Bool("go-on", false, "go on after violations that leave the model intact")
-	trace       = flag.Bool("trace", false, "print each step at once")
-	emptyTier   = flag.Bool("empty-tier", testtag.Long, "wait until the tier is empty, which takes up to 20 minutes")
-	patience    = flag.Duration("patience", process.Patience, "how long to wait for what must come")
+	seedList   = flag.String("seed", "", "run these seeds, separated by commas, instead of the fixed ones")
+	freshCount = flag.Int("fresh", testtag.Pick(0, 0, 10), "how many fresh seeds to add")
+	stepCount  = flag.Int("steps", 0, "steps of each run (default: those of its climate)")
+	firnPath   = flag.String("firn", "", "the program under test (default: built from this tree)")
+	goOn       = flag.Bool("go-on", false, "go on after violations that leave the model intact")
+	trace      = flag.Bool("trace", false, "print each step at once")
+	emptyTier  = flag.Bool("empty-tier", testtag.Long, "wait until the tier is empty, which takes up to 20 minutes")
+	patience   = flag.Duration("patience", process.Patience, "how long to wait for what must come")
 )
 
 func TestMain(m *testing.M) {
@@ -176,9 +174,6 @@ func each(t *testing.T, seeds []uint64, run func(t *testing.T, seed uint64, idle
 	running.Wait()
 }
 
-// fixedSeeds are those of `make test-system`. They have no races.
-var fixedSeeds = []uint64{10, 11, 12, 13, 111, 503}
-
 const seedsAtOnce = 4
 
 // chosenOr returns the seeds of -seed, or else the given ones.
@@ -194,37 +189,4 @@ func chosenOr(t *testing.T, given []uint64) (seeds []uint64) {
 		seeds = append(seeds, seed)
 	}
 	return seeds
-}
-
-func TestSeeds(t *testing.T) {
-	t.Parallel()
-	seeds := chosenOr(t, fixedSeeds)
-	first := rand.Uint64N(1e9) // seeds in a row have all climates
-	for i := range uint64(*freshCount) {
-		seeds = append(seeds, first+i)
-	}
-	for i := range uint64(*freshCount / 3) {
-		base := first/10000*10000 + (first+i)%500
-		seeds = append(seeds, base+firstWithClaims, base+firstWithSites)
-	}
-	p := examine(t, process.Firn)
-	each(t, seeds, func(t *testing.T, seed uint64, idle func()) {
-		w := newWorld(t, p, seed, *goOn)
-		parts := []func(){w.live, w.end}
-		if *emptyTier {
-			parts = append(parts, idle, w.awaitEmptyTier)
-		}
-		w.try(parts...)
-		if len(w.violations) == 0 {
-			return
-		}
-		v := w.violations[0]
-		replay := fmt.Sprintf("go test -tags system ./test/life -run TestSeeds -v -seed %d -steps %d", seed,
-			w.climate.steps)
-		if *firnPath != "" {
-			replay += " -firn " + *firnPath
-		}
-		t.Errorf("seed %d, step %d: %s: %s\n\n%s\n\nreplay it with: %s", seed, v.step, v.kind, v.text,
-			strings.Join(w.history, "\n"), replay)
-	})
 }

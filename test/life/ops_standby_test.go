@@ -1,4 +1,4 @@
-//go:build system || long
+//go:build e2e || system || long
 
 package life
 

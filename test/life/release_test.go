@@ -4,6 +4,7 @@ package life
 
 import (
 	"cmp"
+	"flag"
 	"maps"
 	"slices"
 	"sync"
@@ -14,6 +15,8 @@ import (
 
 // faultyRelease destroyed data, and called lost backups good, in ways that no other test had shown.
 const faultyRelease = "53edff99"
+
+var releasePath = flag.String("release", "", "a build of "+faultyRelease+" (default: built from the history)")
 
 // tellingSeeds have found seven kinds of its faults, within these numbers of steps. Entries for commands and flags
 // that it lacks do not change their sequences.

@@ -58,6 +58,11 @@ func run(only []string) error {
 	if len(mutants) < least {
 		return fmt.Errorf("there are %d mutants, there must be %d", len(mutants), least)
 	}
+	for _, name := range only {
+		if !slices.ContainsFunc(mutants, func(m mutant) bool { return m.name == name }) {
+			return fmt.Errorf("test/mutants has no %s.patch", name)
+		}
+	}
 	// All mutants share one copy of the committed source, so that Go compiles only what a patch affects.
 	dir, err := os.MkdirTemp("", "firn-mutant-")
 	if err != nil {

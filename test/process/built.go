@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -49,10 +50,25 @@ func built(folder, name string, build func(dir string) error) (string, error) {
 	return program, build(dir)
 }
 
-// Released returns the path of firn as it was at a commit, which must be in the repository's
-// history. The first call on a machine builds it, which takes minutes.
+// Releases lists the commits whose builds tests use.
+var Releases = []string{"e341eb7", "0ab793a", "de1e032", "25aaf92a", "53edff99"}
+
+// Released returns the path of firn as it was at one of the Releases.
 func Released(t testing.TB, commit string) string {
 	t.Helper()
+	if !slices.Contains(Releases, commit) {
+		t.Fatalf("add %s to process.Releases", commit)
+	}
+	program, err := InstallRelease(commit)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return program
+}
+
+// InstallRelease returns the path of firn as it was at a commit, which must be in the repository's
+// history. The first call on a machine builds it, which takes minutes.
+func InstallRelease(commit string) (string, error) {
 	program, err := built("firn-"+commit, "firn", func(dir string) error {
 		source, err := os.MkdirTemp(dir, "source-")
 		if err != nil {
@@ -75,7 +91,7 @@ func Released(t testing.TB, commit string) string {
 		return os.Rename(filepath.Join(dir, "new"), filepath.Join(dir, "firn"))
 	})
 	if err != nil {
-		t.Fatalf("build firn %s (a shallow clone lacks it: git fetch --unshallow): %v", commit, err)
+		return "", fmt.Errorf("build firn %s (a shallow clone lacks it: git fetch --unshallow): %w", commit, err)
 	}
-	return program
+	return program, nil
 }

@@ -13,7 +13,7 @@ const (
 	composeVersion = "v2.40.3"
 )
 
-// InstallCompose returns the path of Docker Compose v2, which the long tests use. The first call on a
+// InstallCompose returns the path of Docker Compose v2, which the system tests use. The first call on a
 // machine builds it, which takes minutes. Unlike the S3 servers, it cannot be built with `go install`:
 // its go.mod has exclude directives, which work only in a build inside the module.
 func InstallCompose() (string, error) {

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"firn.io/firn/test/process"
@@ -25,6 +26,9 @@ func (r *runner) eachAlone() {
 	}
 	// Those of larger targets take longer, and should not be the last to end.
 	slices.SortStableFunc(tests, func(a, b test) int { return int(b.level - a.level) })
+	if r.part == "e2e" && r.level >= system && *pattern == "" {
+		r.buildOthers()
+	}
 	if !r.build(tests) {
 		return
 	}
@@ -67,16 +71,20 @@ func schedule(n, least, most int, room func() bool, run func(int)) {
 // processors holds the ticks of /proc/stat at the last look.
 type processors struct{ free, all int64 }
 
-// haveRoom reports whether a third of the processors' time was free since the last call. Work of low priority counts
-// as free time, and waiting for a disk does not.
+// haveRoom reports whether a third of the processors' time was free since the last call. Work of lower priority
+// counts as free time, and waiting for a disk does not.
 func (p *processors) haveRoom() bool {
 	text, _ := os.ReadFile("/proc/stat") // without it, there is no room
 	var user, nice, system, idle, iowait, irq, softirq, steal int64
 	fmt.Sscanf(string(text), "cpu %d %d %d %d %d %d %d %d",
 		&user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal)
 	last := *p
-	*p = processors{nice + idle, user + nice + system + idle + iowait + irq + softirq + steal}
-	return 3*(p.free-last.free) > p.all-last.all
+	*p = processors{idle, user + nice + system + idle + iowait + irq + softirq + steal}
+	if own, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0); own >= 20 { // the kernel returns 20 less the nice value
+		p.free += nice
+	}
+	mayUseAll := strings.Count(string(text), "\ncpu") <= runtime.GOMAXPROCS(0)
+	return mayUseAll && 3*(p.free-last.free) > p.all-last.all
 }
 
 func (r *runner) program(t test) string {
@@ -105,6 +113,7 @@ var ownNetwork = []string{"unshare", "--net", "sh", "-ec",
 	`ip link set lo up; ip address add 10.76.0.1/32 dev lo; exec "$@"`, "sh"}
 
 // onMachineNetwork lists the tests that need ports of the machine's container engine, or download all along.
+// They take turns, since one may start and stop the engine.
 var onMachineNetwork = []string{"TestComposition", "TestComposeV2", "TestRelease"}
 
 // alone runs one test. The wrapper is put before its command line.
@@ -114,7 +123,10 @@ func (r *runner) alone(t test, wrapper ...string) bool {
 		selector += "/" + subtests
 	}
 	env := append(os.Environ(), process.ProgramVariable+"="+filepath.Join(r.dir, "firn"))
-	if t.level >= e2e && t.part != "sim" && !slices.Contains(onMachineNetwork, t.name) {
+	if slices.Contains(onMachineNetwork, t.name) {
+		r.machineNetwork.Lock()
+		defer r.machineNetwork.Unlock()
+	} else if t.level >= e2e && t.part != "sim" {
 		wrapper = slices.Concat(ownNetwork, wrapper)
 		env = append(env, fmt.Sprintf("%s=/proc/%d/ns/net", process.NetworkVariable, os.Getpid()))
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"regexp"
@@ -63,14 +64,8 @@ func (r *runner) staticcheck() {
 
 // ucx runs the tests behind the build tag ucx, over shared memory.
 func (r *runner) ucx() {
-	var names []string
-	for _, t := range r.chosen {
-		if t.part == "ucx" {
-			names = append(names, "^"+t.name+"$")
-		}
-	}
-	if len(names) > 0 {
-		r.goTest(append([]string{"-race", "-count=1", "-run", strings.Join(names, "|")}, ucxPackages...)...)
+	if names := exactly(r.chosen, func(t test) bool { return t.part == "ucx" }); names != "" {
+		r.goTest(append([]string{"-race", "-count=1", "-run", names}, ucxPackages...)...)
 	}
 }
 
@@ -88,18 +83,15 @@ const removedSince = "279f3de3"
 // removed fails if a test is gone and no commit message names it, as when a file was overwritten by mistake.
 func (r *runner) removed() {
 	r.step("removed tests are named by commits", func() error {
-		log := func(args ...string) ([]byte, error) {
-			return exec.Command("git", append([]string{"log", removedSince + "..HEAD"}, args...)...).Output()
-		}
-		patches, err := log("--format=", "--patch", "--no-color", "--unified=0", "--", "*_test.go")
+		log, err := exec.Command("git", "log", removedSince+"..HEAD", "--reverse", "--topo-order", "--full-history",
+			"--sparse", "--format=%x00%B%x01", "--patch", "--no-color", "--unified=0", "--", "*_test.go").Output()
 		if err != nil {
 			return fmt.Errorf("git log: %w; a shallow clone needs `git fetch --unshallow`", err)
 		}
-		messages, err := log("--format=%B")
-		if lost := lostTests(string(patches), string(messages), r.all); err == nil && len(lost) > 0 {
+		if lost := lostTests(string(log)); len(lost) > 0 {
 			return fmt.Errorf("%s: bring each back, or name it and its successor in a commit", strings.Join(lost, ", "))
 		}
-		return err
+		return nil
 	})
 }
 
@@ -108,18 +100,16 @@ var (
 	word        = regexp.MustCompile(`\w+`)
 )
 
-func lostTests(patches, messages string, present []test) (lost []string) {
-	balance := map[string]int{} // several packages may have a test of one name
-	for _, m := range changedTest.FindAllStringSubmatch(patches, -1) {
-		balance[m[2]] += map[string]int{"+": 1, "-": -1}[m[1]]
-	}
-	named := word.FindAllString(messages, -1)
-	for name, n := range balance {
-		gone := n < 0 || n == 0 && !slices.ContainsFunc(present, func(t test) bool { return t.name == name })
-		if gone && !slices.Contains(named, name) {
-			lost = append(lost, name)
+// lostTests reads commits from old to new. Only the message of the commit that removes a test, or a later one, counts.
+func lostTests(log string) []string {
+	missing := map[string]int{} // several packages may have a test of one name
+	for commit := range strings.SplitSeq(log, "\x00") {
+		message, patch, _ := strings.Cut(commit, "\x01")
+		for _, m := range changedTest.FindAllStringSubmatch(patch, -1) {
+			missing[m[2]] += map[string]int{"-": 1, "+": -1}[m[1]]
 		}
+		named := word.FindAllString(message, -1)
+		maps.DeleteFunc(missing, func(name string, n int) bool { return n <= 0 || slices.Contains(named, name) })
 	}
-	slices.Sort(lost)
-	return lost
+	return slices.Sorted(maps.Keys(missing))
 }

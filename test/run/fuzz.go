@@ -27,7 +27,7 @@ func (r *runner) fuzz() {
 			return command("env", "-C", t.dir, program, "-test.run", "^$", "-test.fuzz", "^"+t.name+"$",
 				"-test.fuzztime", fmt.Sprint(*fuzzRuns, "x"), "-test.fuzzcachedir", filepath.Join(r.dir, t.dir))()
 		}) {
-			r.pass()
+			r.pass(t.name)
 		}
 	}
 }

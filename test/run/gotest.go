@@ -110,7 +110,7 @@ func (s results) add(e event) {
 		s.outputs[key].WriteString(e.Output)
 	case "pass":
 		if e.Test != "" {
-			s.pass()
+			s.pass(e.Test)
 			s.passedTests[e.Test] = true
 		}
 		delete(s.outputs, key)

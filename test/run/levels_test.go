@@ -42,13 +42,17 @@ func TestTagsDecide(t *testing.T) {
 }
 
 func TestLostTestsAreFound(t *testing.T) {
-	patches := ""
-	for _, change := range strings.Fields("-Lost -Named -Moved +Moved +Brief -Brief -Namesake +New") {
-		patches += change[:1] + "func Test" + change[1:] + "(t *testing.T) {\n"
+	commit := func(message, changes string) string {
+		text := "\x00" + message + "\x01\n"
+		for _, c := range strings.Fields(changes) {
+			text += c[:1] + "func Test" + c[1:] + "(t *testing.T) {\n"
+		}
+		return text
 	}
-	lost := lostTests(patches, "TestNamed is now TestLostAndFound.",
-		[]test{{name: "TestMoved"}, {name: "TestNamesake"}, {name: "TestNew"}})
-	if !slices.Equal(lost, []string{"TestBrief", "TestLost", "TestNamesake"}) {
+	lost := lostTests(commit("Add TestBrief.", "+Brief -Back -Late") +
+		commit("TestNamed is now TestLostAndFound.", "-Lost -Named +Moved -Moved -Brief") +
+		commit("TestLate was a copy.", "+Back"))
+	if !slices.Equal(lost, []string{"TestBrief", "TestLost"}) {
 		t.Error(lost)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // target is a test command.
@@ -51,6 +52,9 @@ var parts = map[string]func(*runner){
 	"mutants":     (*runner).mutants,
 }
 
+// inEveryShard lists the parts that -shard divides, and what they need. The others run with the first share.
+var inEveryShard = []string{"tools", "smoke", "e2e", "life", "guest", "sim"}
+
 var (
 	only      = flag.String("only", "", "run only these parts, separated by commas")
 	pattern   = flag.String("run", "", "run only the tests that match this pattern, as with go test")
@@ -70,6 +74,8 @@ type runner struct {
 	share, shares int
 	// dir holds the programs that this run has built.
 	dir string
+	// machineNetwork is held by a test of onMachineNetwork.
+	machineNetwork sync.Mutex
 }
 
 func main() {
@@ -101,14 +107,17 @@ func run(args []string) (passed bool, err error) {
 		return false, err
 	}
 	defer os.RemoveAll(r.dir)
+	names = slices.DeleteFunc(names, func(name string) bool {
+		return r.share > 1 && !slices.Contains(inEveryShard, name) || *pattern != "" && name == "mutants"
+	})
 	for i, name := range names {
 		r.runPart(name, fmt.Sprintf("part %d of %d", i+1, len(names)), func() { parts[name](r) })
 		if name == "tools" && r.failed > 0 {
 			break
 		}
 	}
-	if *pattern != "" && r.passed == 0 && r.failed == 0 {
-		r.fail("no test of these parts matches %q", *pattern)
+	if r.failed == 0 && (*pattern+*shard != "" && r.passed == 0 || r.depth < strings.Count(*pattern, "/")) {
+		r.fail("RUN and SHARD choose no test of these parts")
 	}
 	r.end(added(r.all, r.level))
 	return r.failed == 0, nil
@@ -139,7 +148,10 @@ func (r *runner) chooseTests() error {
 			return fmt.Errorf("%q is no share; the second of three is 2/3", *shard)
 		}
 	}
-	top, _, _ := strings.Cut(*pattern, "/")
+	top, _, nested := strings.Cut(*pattern, "/")
+	if nested && strings.Contains(regexp.MustCompile(`\([^/]*\)`).ReplaceAllString(*pattern, ""), "|") {
+		return errors.New("a pattern for subtests needs its alternatives in parentheses: (TestA|TestB)/(x|y)")
+	}
 	names, err := regexp.Compile(top)
 	if err != nil {
 		return err

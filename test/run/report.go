@@ -28,6 +28,8 @@ type report struct {
 
 	mu             sync.Mutex
 	passed, failed int
+	// depth is that of the deepest subtest that has passed.
+	depth int
 	// failures and times have a text for each failure and each part, for the summary.
 	failures, times []string
 	// running has the start of each step under way. done of planned steps of this part have ended.
@@ -136,10 +138,11 @@ func (r *report) step(name string, check func() error) bool {
 }
 
 // pass counts a test that has passed.
-func (r *report) pass() {
+func (r *report) pass(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.passed++
+	r.depth = max(r.depth, strings.Count(name, "/"))
 }
 
 func (r *report) fail(format string, args ...any) {

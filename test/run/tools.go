@@ -29,9 +29,10 @@ var needed = [...][]tool{
 		{"/usr/include/ucp/api/ucp.h", "libucx-dev"}, {"sfdisk", "fdisk"}, {"unshare", "util-linux"},
 		{"ip", "iproute2"}, {"cryptsetup", "cryptsetup-bin"}, {"promtool", "prometheus"},
 		{"/usr/share/bash-completion/bash_completion", "bash-completion"}, {"zsh", "zsh"}, {"fish", "fish"},
-		{"dockerd", "docker.io"}, {"docker-compose", "docker-compose"}, {"qemu-system-x86_64", "qemu-system-x86"}},
+		{"docker-compose", "docker-compose"}, {"nbd-client", "nbd-client"}},
 	system: {{"tgtd", "tgt"}, {"iscsiadm", "open-iscsi"}, {"multipathd", "multipath-tools"},
-		{"virt-qemu-run", "libvirt-daemon-driver-qemu"}, {"busybox", "busybox-static"}, {"nbd-client", "nbd-client"},
+		{"virt-qemu-run", "libvirt-daemon-driver-qemu"}, {"busybox", "busybox-static"},
+		{"dockerd", "docker.io"}, {"qemu-system-x86_64", "qemu-system-x86"},
 		{"dh", "debhelper"}, {"lintian", "lintian"}, {"mmdebstrap", "mmdebstrap"}, {"pg_ctlcluster", "postgresql"},
 		{"restic", "restic"}, {"borg", "borgbackup"}, {"virtnbdbackup", "virtnbdbackup"}, {"make", "make"},
 		{"tcc", "tcc"}, {"sqlite3", "sqlite3"}, {"/etc/libibverbs.d/rxe.driver", "ibverbs-providers"}},
@@ -59,6 +60,21 @@ func (r *runner) tools(l level, more ...tool) bool {
 			r.step("network namespaces", command("env", append(slices.Clone(ownNetwork), "true")...))
 	}
 	return ok
+}
+
+// buildOthers builds the programs that the long end-to-end tests would build at their first use, beside other tests.
+func (r *runner) buildOthers() {
+	build := func(name string, install func() (string, error)) {
+		r.step(name+" (built once)", func() error { _, err := install(); return err })
+	}
+	for _, commit := range process.Releases {
+		build("firn "+commit, func() (string, error) { return process.InstallRelease(commit) })
+	}
+	build("Docker Compose", process.InstallCompose)
+	build("oapi-codegen", process.InstallOpenAPIGenerator)
+	if r.level == long {
+		build("MinIO", process.InstallMinIO)
+	}
 }
 
 func (r *runner) install(tools []tool) (err error) {

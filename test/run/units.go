@@ -34,13 +34,34 @@ func (r *runner) unit() {
 		r.testUnits(func(string) bool { return true })
 		return
 	}
-	// The tag makes the units longer. The simulator has a part of its own.
-	r.testUnits(func(dir string) bool { return dir != "test/sim" }, "-tags=long")
+	// The tag makes the units longer, but also brings in tests of other parts. So their packages run one by one.
+	var mixed []string
+	for _, t := range r.all {
+		if t.part != "" && !slices.Contains(mixed, t.dir) {
+			mixed = append(mixed, t.dir)
+		}
+	}
+	r.testUnits(func(dir string) bool { return !slices.Contains(mixed, dir) }, "-tags=long")
+	for _, one := range mixed {
+		others := exactly(r.all, func(t test) bool { return t.dir == one && t.part != "" })
+		r.testUnits(func(dir string) bool { return dir == one }, "-tags=long", "-skip", others)
+	}
+}
+
+// exactly returns a pattern for the tests that want accepts, or "" if there are none.
+func exactly(tests []test, want func(test) bool) string {
+	var names []string
+	for _, t := range tests {
+		if want(t) {
+			names = append(names, "^"+t.name+"$")
+		}
+	}
+	return strings.Join(names, "|")
 }
 
 // singleThreaded lists the folders in whose tests the race detector has nothing to find.
 var singleThreaded = []string{"cluster/coordinator", "cluster/placement", "cluster/raftgroup", "cluster/wire",
-	"internal/lint", "test/sim"}
+	"internal/lint", "test/released", "test/sim"}
 
 // neverRaced lists tests that take long under the race detector, and gain little from it.
 var neverRaced = []string{
@@ -59,11 +80,11 @@ var racedLong = []string{"TestCatchUp(Beside|FromReplicas|Survives|IsDurable)", 
 	"TestOverwritingOnAFullDisk", "TestBadDiskIsLeftOut", "TestRottenBlocksFreeTheirSegment", "TestLongChain",
 	"TestNbdcopy", "TestHistories", "TestAnyRottenHeader"}
 
-// race runs the units under the race detector. A long run adds those tests of their packages that need other programs.
+// race runs the units under the race detector. A long run adds the tagged tests of the product's packages.
 func (r *runner) race() {
 	skip, tag := slices.Concat(neverRaced, racedLong), ""
 	if r.level == long {
-		skip, tag = neverRaced, levels[e2e].tag
+		skip, tag = neverRaced, levels[long].tag
 	}
 	r.testUnits(func(dir string) bool { return !below(dir, singleThreaded...) }, "-race", "-tags", tag,
 		"-skip", strings.Join(skip, "|"))
