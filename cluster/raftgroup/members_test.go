@@ -394,6 +394,10 @@ func TestALearnerThatHoldsNothingDoesNotVote(t *testing.T) {
 	p := c.procs[int(l.id)%3]
 	old := p.replica(1)
 	c.wipe(p)
+	// A new leader does not know how far the lost member was, so the learner's pace is no obstacle.
+	l.crash()
+	l.start()
+	c.ok(c.propose(c.elect(1), 1, 1))
 	c.decide(p, old)
 	joiner := c.order.Add[0].Replica
 	for _, q := range c.procs {
