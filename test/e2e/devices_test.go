@@ -19,7 +19,6 @@ import (
 	"firn.io/firn/internal/vfs/vfstest"
 	"firn.io/firn/server/device"
 	"firn.io/firn/test/process"
-	"firn.io/firn/test/stamp"
 )
 
 // rawDisk is a loop device with a link to it, as in /dev/disk/by-id. A node that is given the link searches no
@@ -241,42 +240,6 @@ func TestSurprisingDisksAreWarnedOf(t *testing.T) {
 	s := process.Up(t, t.TempDir(), "--nodes", "2", "--disk", newRawDisk(t, 512).name+"=5G")
 	s.Await(s.Stderr, "all disks of --disk belong to node 1")
 	s.Await(s.Stderr, "the device has less room than the size given")
-}
-
-func TestClusterMovesToDevices(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	onDevice := func() []string { return []string{"--disk", newRawDisk(t, 4096).name, "--notes", dir + "/notes"} }
-	disks := [][]string{{"--disk", dir + "/1=1G"}, append(onDevice(), "--disk", dir+"/2=1G"), onDevice(), onDevice()}
-	c := startClusterOf(t, dir, func(i int) []string { return disks[i] })
-	c.gateway.Command("volume", "create", "v", "32M")
-	load := stamp.NewLoad(stamp.Options{Seed: 3, Sectors: 32 << 20 / stamp.SectorBytes, Workers: 2, MaxSectors: 32,
-		ReadPercent: 40, TrimPercent: 5, ErrorsEnd: true})
-	dev := dialVolume(t, c.gateway.NBD, "v", 1)
-	goOn, stop := background(t, load, dev)
-	goOn(500)
-	for _, n := range c.nodes {
-		n.Kill()
-	}
-	for i := range c.nodes {
-		c.startNode(i)
-	}
-	goOn(500)
-	if err := stop(); err != nil {
-		t.Fatal(err)
-	}
-	process.Node(t, c.etcdURL, 4, disks[3]...)
-	awaitOutput(t, c.gateway, "node drain 1", 0)
-	h := hall{cluster: c}
-	process.Until(t, "the drain", func() bool {
-		s := h.status()
-		return len(s.Repairs) == 0 && s.Nodes[0].Given == 0 && s.Nodes[0].Replicas == 0
-	})
-	c.nodes[0].Kill()
-	c.nodes[1].Kill()
-	c.gateway.Kill() // with its cache
-	c.gateway = c.gateway.Again()
-	verify(t, load, dialVolume(t, c.gateway.NBD, "v", 1))
 }
 
 func TestFullDevice(t *testing.T) {

@@ -1,4 +1,4 @@
-//go:build e2e || system || long
+//go:build system || long
 
 package e2e
 
@@ -187,4 +187,40 @@ func TestHardwareIsReplaced(t *testing.T) {
 	if long {
 		process.Run(t, "qemu-io", "-f", "raw", "-c", "read -P 7 128M 640M", h.gateway.URI("v"))
 	}
+}
+
+func TestClusterMovesToDevices(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	onDevice := func() []string { return []string{"--disk", newRawDisk(t, 4096).name, "--notes", dir + "/notes"} }
+	disks := [][]string{{"--disk", dir + "/1=1G"}, append(onDevice(), "--disk", dir+"/2=1G"), onDevice(), onDevice()}
+	c := startClusterOf(t, dir, func(i int) []string { return disks[i] })
+	c.gateway.Command("volume", "create", "v", "32M")
+	load := stamp.NewLoad(stamp.Options{Seed: 3, Sectors: 32 << 20 / stamp.SectorBytes, Workers: 2, MaxSectors: 32,
+		ReadPercent: 40, TrimPercent: 5, ErrorsEnd: true})
+	dev := dialVolume(t, c.gateway.NBD, "v", 1)
+	goOn, stop := background(t, load, dev)
+	goOn(500)
+	for _, n := range c.nodes {
+		n.Kill()
+	}
+	for i := range c.nodes {
+		c.startNode(i)
+	}
+	goOn(500)
+	if err := stop(); err != nil {
+		t.Fatal(err)
+	}
+	process.Node(t, c.etcdURL, 4, disks[3]...)
+	awaitOutput(t, c.gateway, "node drain 1", 0)
+	h := hall{cluster: c}
+	process.Until(t, "the drain", func() bool {
+		s := h.status()
+		return len(s.Repairs) == 0 && s.Nodes[0].Given == 0 && s.Nodes[0].Replicas == 0
+	})
+	c.nodes[0].Kill()
+	c.nodes[1].Kill()
+	c.gateway.Kill() // with its cache
+	c.gateway = c.gateway.Again()
+	verify(t, load, dialVolume(t, c.gateway.NBD, "v", 1))
 }

@@ -1,4 +1,4 @@
-//go:build e2e || system || long
+//go:build system || long
 
 package e2e
 

@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"bytes"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -29,4 +31,33 @@ func TestClientGeneratedFromOpenAPI(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	t.Log(process.Run(t, filepath.Join(dir, "life"), base, doorToken(s, "boss", "admin", "*")))
+}
+
+func TestBrokenUploadsLeaveNothing(t *testing.T) {
+	dir := t.TempDir()
+	s := process.Up(t, dir)
+	c := restCaller{t, s, doorToken(s, "team", "owner", "team-*")}
+	_, raw, qcow2 := uploadImages(t)
+
+	closed, _ := c.halfUpload("team-Closed", raw)
+	canceled, job := c.halfUpload("team-canceled", qcow2)
+	closed.Close()
+	c.want(200, "POST /v1/jobs/"+job.ID+"/cancel", "")
+	if answer, _ := io.ReadAll(canceled); !bytes.Contains(answer, []byte(`"code":"canceled"`)) {
+		t.Errorf("the canceled upload gets %s", answer)
+	}
+	c.awaitNoUpload(dir)
+
+	c.halfUpload("team-raw", raw)
+	c.halfUpload("team-qcow2", qcow2)
+	s.Kill()
+	c.s = s.Again()
+	c.awaitNoUpload(dir)
+
+	c.halfUpload("team-stopped", raw)
+	if err := c.s.Stop(); err != nil {
+		t.Fatal(err)
+	}
+	c.s = c.s.Again()
+	c.awaitNoUpload(dir)
 }

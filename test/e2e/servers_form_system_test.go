@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"firn.io/firn/test/process"
 )
@@ -81,4 +84,74 @@ func TestStopWaitEnds(t *testing.T) {
 	stopTogether(a)
 	stopTogether(b)
 	b.server.Await(b.server.Stderr, "although it is needed")
+}
+
+// TestServersFormACluster does what the chart does: install, update, uninstall, and install with new secrets.
+func TestServersFormACluster(t *testing.T) {
+	t.Parallel()
+	lab, secrets := newServerLab(t), joinSecrets(t)
+	a, b, c, worker := lab.machine(), lab.machine(), lab.machine(), lab.machine()
+	start := func() {
+		startTogether([]*labMachine{a, b, c}, threePeers, "--join-secrets", secrets, "--stop-wait=1h", "--http=0.0.0.0:7480")
+	}
+	join := func(kind string) []string {
+		return []string{"join", threePeers, "--secret-file", secrets + "/" + kind, "--profile", kind, "--name=worker"}
+	}
+	early := process.Launch(t, "ip", worker.line("sh", "-c", `"$0" `+strings.Join(join("controller"), " ")+
+		` --timeout 10m && "$0" volume create pvc-1 16M --profile controller --json`, process.Firn)...)
+	begun := time.Now()
+	start()
+	process.Measured(t, "three servers form a cluster in %.1f s", time.Since(begun).Seconds())
+	early.Await(early.Stdout, `"replicas": 3`)
+	a.awaitEtcd(3, 0)
+	if mode, link := c.firn("access", "mode"), c.firn("console"); !strings.Contains(mode, "enforce") ||
+		!strings.HasPrefix(link, "https://"+c.ip+":7480/") {
+		t.Errorf("mode %s, link %s", mode, link)
+	}
+
+	worker.firn(join("node")...)
+	worker.refuses("secret of the servers", join("server")...)
+	worker.refuses("grant", "volume", "create", "other", "16M", "--profile=controller")
+	worker.refuses("grant", "volume", "create", "pvc-2", "16M", "--profile=node")
+	twin := lab.machine()
+	advice := regexp.MustCompile(`access revoke client-\w+`).FindString(twin.try(join("node")...).Stderr)
+	if advice == "" {
+		t.Fatal("a second node with the same name is not refused")
+	}
+	a.firn(strings.Fields(advice)...)
+	process.Until(t, "the refusal of the revoked node", func() bool {
+		return strings.Contains(worker.try(join("node")...).Stderr, "was revoked")
+	})
+	twin.firn(join("node")...)
+	twin.setAddress(99)
+	twin.firn(join("node")...)
+
+	a.firn("volume", "create", "kept", "16M")
+	a.io("kept", "write -P 7 0 1M")
+	load := c.load("pvc-1")
+	a.server.Signal(syscall.SIGTERM)
+	b.server.Signal(syscall.SIGTERM)
+	process.Until(t, "the first stop", func() bool { return a.hasEnded() || b.hasEnded() })
+	if b.hasEnded() {
+		a, b = b, a
+	}
+	b.server.Await(b.server.Stderr, "etcd has no majority")
+	if load.goesOn(); b.hasEnded() {
+		t.Fatal("two servers have stopped")
+	}
+	a.server = a.server.Again()
+	b.awaitEnd()
+	process.Measured(t, "the longest request while servers take turns takes %s", load.goesOn())
+	if err := load.Stop(); err != nil {
+		t.Fatal(err)
+	}
+
+	stopTogether(a.ready(), c)
+	secrets = joinSecrets(t)
+	twin.firn(append(join("node"), "--timeout=100ms")...)
+	start()
+	b.io("kept", "read -P 7 0 1M")
+	worker.run("rm", "-r", "controller")
+	worker.firn(join("controller")...)
+	worker.eventually("volume", "show", "pvc-1", "--profile=controller")
 }
