@@ -17,6 +17,7 @@ import (
 
 // listed is what the admin API lists, without the ballast.
 type listed struct {
+	hidden  []string // UUIDs of the snapshots that standbys have for backups
 	volumes []*listedVolume
 	ending  bool // volumes or snapshots are still being deleted
 	rules   map[rule]bool
@@ -75,6 +76,7 @@ func (w *world) look() (l listed) {
 				continue
 			}
 			if v.Standby != nil && strings.HasPrefix(s.Name, "backup-") { // these come and go at any time
+				l.hidden = append(l.hidden, s.Id)
 				continue
 			}
 			if s.State == "taking" && !v.trashed && v.RevertingTo == "" {
@@ -217,7 +219,9 @@ func (w *world) settle(outcomes []*outcome) *objection {
 			}
 		}
 		if no := w.matchData(m, reads); no != nil {
-			ofData = cmp.Or(ofData, no)
+			if ofData = cmp.Or(ofData, no); !strings.Contains(ofData.text, no.text) {
+				ofData.text += "; or else " + no.text
+			}
 			continue
 		}
 		w.during = held
@@ -317,7 +321,7 @@ func (w *world) matchSnapshots(v *volume, l *listedVolume, held []*model) *objec
 		s := &snapshot{id: got.Id, name: got.Name, data: append(heldBy(held, v.id), v.data...)}
 		hidden := w.copies[v.id] != nil && strings.HasPrefix(s.name, "backup-") // by look, while it was a standby
 		if hidden || strings.HasPrefix(s.name, "recovered-") {
-			s.data = append(s.data, w.past[v.id]...)
+			s.data, s.ghost = append(s.data, w.past[v.id]...), slices.Contains(w.ghosts, s.id)
 		} else if !s.passing() && !strings.HasPrefix(s.name, "before-") {
 			return objectTo(wrongCatalog, "snapshot %s@%s should not be there", v.name, s.name)
 		}

@@ -299,6 +299,9 @@ func (w *world) restoreEtcd() error {
 		return ""
 	})
 	w.saved = nil
+	w.ghosts = append(w.ghosts, filter(w.seen.hidden, func(id string) bool {
+		return !slices.Contains(last.hidden, id)
+	})...)
 	for _, b := range w.backups {
 		b.known = false
 	}

@@ -28,6 +28,8 @@ type site struct {
 	focus   string // the subject of the last step that had one
 	saved   *model // as the copy of etcd has it
 	savedAt int    // the step that made the copy
+	// ghosts are the hidden snapshots that a restored etcd has brought back. A promotion shows them.
+	ghosts []string
 }
 
 // offsite is the name by which the gateways of all sites know the store of the backups.
