@@ -72,8 +72,11 @@ func (r *report) runPart(name, place string, run func()) {
 		case <-tick.C:
 			r.breakSilence()
 		case <-ended:
-			r.times = append(r.times, fmt.Sprintf("%-12s %8v  passed: %d, failed: %d", name, since(begun),
-				r.passed-passed, r.failed-failed))
+			result := "ok"
+			if r.passed+r.failed > passed+failed {
+				result = fmt.Sprintf("passed: %d, failed: %d", r.passed-passed, r.failed-failed)
+			}
+			r.times = append(r.times, fmt.Sprintf("%-12s %8v  %s", name, since(begun), result))
 			return
 		}
 	}

@@ -67,9 +67,10 @@ var singleThreaded = []string{"cluster/coordinator", "cluster/placement", "clust
 var neverRaced = []string{
 	// These simulate a disk or a cluster on one goroutine.
 	"TestCrashAtEveryCall", "TestModelLong", "TestRandomOverlap", "TestPowerCuts$", "TestRotInEveryBlock",
-	"TestBlocksWrittenInTheSteadyState", "TestWritesSlowDownBeforeSegmentsRunOut",
+	"TestBlocksWrittenInTheSteadyState", "TestWritesSlowDownBeforeSegmentsRunOut", "TestHitRatio",
+	"TestReadaheadIsCurrent", "TestSSDIsNeverStale",
 	// These measure memory, which the detector changes.
-	"TestRequestsAllocateNothing", "TestHostileClientsMemory",
+	"TestRequestsAllocateNothing", "TestHostileClientsMemory", "TestMemoryOfAFullCache",
 	// These mostly run other programs.
 	"TestEmbed", "TestLibiscsiSuite", "TestMultipath", "TestTgtBeside",
 }
@@ -78,7 +79,9 @@ var neverRaced = []string{
 // paths that other tests of their packages take as well.
 var racedLong = []string{"TestCatchUp(Beside|FromReplicas|Survives|IsDurable)", "TestNodeDownDoesNotFillTheOthers",
 	"TestOverwritingOnAFullDisk", "TestBadDiskIsLeftOut", "TestRottenBlocksFreeTheirSegment", "TestLongChain",
-	"TestNbdcopy", "TestHistories", "TestAnyRottenHeader"}
+	"TestHistories", "TestAnyRottenHeader", "TestLateCheckpointsSlowWritesEvenly", "TestExpectedPinLeavesRoom",
+	"TestTooManyClaims", "TestIdleLogDoesNotCount", "TestCollectionWaitsUntilItMust", "TestInOrderNeverWaits",
+	"TestSharingWithKills", "TestRewrittenChains", "TestDiffOfAnyTwo", "TestMonthOfBackups"}
 
 // race runs the units under the race detector. A long run adds the tagged tests of the product's packages.
 func (r *runner) race() {
