@@ -1,7 +1,10 @@
 package main
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,8 +27,14 @@ func (r *runner) eachAlone() {
 			tests = append(tests, t)
 		}
 	}
-	// Those of larger targets take longer, and should not be the last to end.
-	slices.SortStableFunc(tests, func(a, b test) int { return int(b.level - a.level) })
+	// Seeds and the tests of larger targets take longer, and should not be the last to end.
+	length := func(t test) level {
+		if t.name == "TestSeeds" {
+			return long
+		}
+		return t.level
+	}
+	slices.SortStableFunc(tests, func(a, b test) int { return int(length(b) - length(a)) })
 	if r.part == "e2e" && r.level >= system && *pattern == "" {
 		r.buildOthers()
 	}
@@ -130,12 +139,38 @@ func (r *runner) alone(t test, wrapper ...string) bool {
 		wrapper = slices.Concat(ownNetwork, wrapper)
 		env = append(env, fmt.Sprintf("%s=/proc/%d/ns/net", process.NetworkVariable, os.Getpid()))
 	}
-	cmd := exec.Command("go", slices.Concat([]string{"tool", "test2json", "-p", t.dir}, wrapper, []string{r.program(t),
-		"-test.v=test2json", "-test.paniconexit0", "-test.timeout", r.timeout(), "-test.run", selector})...)
+	line := slices.Concat(wrapper, []string{r.program(t), "-test.v=test2json", "-test.paniconexit0",
+		"-test.timeout", r.timeout(), "-test.run", selector})
+	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Dir, cmd.Env = t.dir, env
 	name := t.dir + " " + t.name
 	r.begin(name)
-	ok := r.follow(cmd, t.name)
+	// test2json does not start the test itself: it would make it ignore Ctrl-C.
+	convert := exec.Command("go", "tool", "test2json", "-p", t.dir)
+	convert.Stdin = transcript(cmd)
+	ok := r.follow(convert, t.name)
 	r.finish(name, ok)
 	return ok
+}
+
+// leftBehindLimit is how long the output of a test may stay open after its end.
+const leftBehindLimit = 20 * time.Second
+
+// transcript runs a test program, which ends with this process at the latest, and returns its output.
+func transcript(cmd *exec.Cmd) io.Reader {
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &out, &out, leftBehindLimit
+	group, err := process.Start(cmd)
+	if err == nil {
+		<-group.Ended()
+		err = group.Stop(leftBehindLimit)
+		group.Kill()
+	}
+	if errors.Is(err, exec.ErrWaitDelay) {
+		err = errors.New("the test has left a process behind")
+	}
+	if err != nil {
+		fmt.Fprintf(&out, "\n%v\n\x16FAIL\n", err) // a verdict for test2json, which a crash does not print
+	}
+	return &out
 }

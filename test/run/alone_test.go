@@ -1,6 +1,9 @@
 package main
 
 import (
+	"bytes"
+	"io"
+	"os/exec"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -23,5 +26,14 @@ func TestScheduleFollowsTheLoad(t *testing.T) {
 				t.Errorf("%d of 10 have run", n)
 			}
 		})
+	}
+}
+
+func TestTranscriptOfACrashHasAVerdict(t *testing.T) {
+	for script, fails := range map[string]bool{"echo said": false, "echo said; kill -9 $$": true} {
+		out, _ := io.ReadAll(transcript(exec.Command("sh", "-c", script)))
+		if !bytes.HasPrefix(out, []byte("said")) || bytes.HasSuffix(out, []byte("FAIL\n")) != fails {
+			t.Errorf("%s: %q", script, out)
+		}
 	}
 }

@@ -51,6 +51,8 @@ type results struct {
 	outputs        map[string]*bytes.Buffer
 	failedPackages map[string]bool
 	passedTests    map[string]bool
+	// open has the packages that have begun, and have no verdict yet.
+	open map[string]bool
 }
 
 // follow runs a command that prints events, and counts its tests and subtests. If it is meant to run a single test,
@@ -62,7 +64,8 @@ func (r *report) follow(cmd *exec.Cmd, single string) (ok bool) {
 	if err == nil {
 		err = cmd.Start()
 	}
-	s := results{r, single != "", map[string]*bytes.Buffer{}, map[string]bool{}, map[string]bool{}}
+	s := results{r, single != "", map[string]*bytes.Buffer{}, map[string]bool{}, map[string]bool{},
+		map[string]bool{}}
 	if err == nil {
 		err = errors.Join(s.read(pipe), pipe.Close(), cmd.Wait())
 	}
@@ -70,8 +73,10 @@ func (r *report) follow(cmd *exec.Cmd, single string) (ok bool) {
 	case len(s.failedPackages) > 0:
 	case err != nil:
 		r.fail("%s: %v\n%s", cmp.Or(single, "go test"), err, tail(complaints.Bytes(), 60))
+	case len(s.open) > 0:
+		r.fail("%s ended in the middle of a test", slices.Sorted(maps.Keys(s.open)))
 	case s.single && !s.passedTests[single]:
-		r.fail("%s did not run", single)
+		r.fail("%s did not run to its end", single)
 	default:
 		return true
 	}
@@ -130,7 +135,9 @@ func (s results) add(e event) {
 		switch e.Action {
 		case "start":
 			s.begin(pkg)
+			s.open[pkg] = true
 		case "pass", "skip", "fail":
+			delete(s.open, pkg)
 			s.finish(pkg, !s.failedPackages[pkg])
 		}
 	}

@@ -3,8 +3,10 @@ package main
 import (
 	"fmt"
 	"io/fs"
+	"maps"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -91,8 +93,8 @@ func findTests(root fs.FS) (all []test, err error) {
 		for _, m := range testFunction.FindAllSubmatch(source, -1) {
 			l, ok := constraints[constraint]
 			if !ok {
-				return nil, fmt.Errorf("%s: no target runs tests with the constraint %q; see docs/internals/testing.md",
-					file, constraint)
+				return nil, fmt.Errorf("%s: no target runs tests with the constraint %q; take one of %q",
+					file, constraint, slices.Sorted(maps.Keys(constraints)))
 			}
 			t := test{dir: path.Dir(file), name: string(m[1]), level: l}
 			switch {

@@ -5,11 +5,13 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"regexp"
 	"slices"
 	"strings"
@@ -107,6 +109,9 @@ func run(args []string) (passed bool, err error) {
 		return false, err
 	}
 	defer os.RemoveAll(r.dir)
+	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	defer context.AfterFunc(interrupted, func() { os.RemoveAll(r.dir); os.Exit(130) })()
 	names = slices.DeleteFunc(names, func(name string) bool {
 		return r.share > 1 && !slices.Contains(inEveryShard, name) || *pattern != "" && name == "mutants"
 	})
@@ -117,7 +122,7 @@ func run(args []string) (passed bool, err error) {
 		}
 	}
 	if r.failed == 0 && (*pattern+*shard != "" && r.passed == 0 || r.depth < strings.Count(*pattern, "/")) {
-		r.fail("RUN and SHARD choose no test of these parts")
+		r.fail("no test of these parts matches; check RUN, ONLY and SHARD")
 	}
 	r.end(added(r.all, r.level))
 	return r.failed == 0, nil
@@ -145,7 +150,7 @@ func (r *runner) chooseTests() error {
 	r.share, r.shares = 1, 1
 	if *shard != "" {
 		if _, err := fmt.Sscanf(*shard, "%d/%d", &r.share, &r.shares); err != nil || r.share < 1 || r.share > r.shares {
-			return fmt.Errorf("%q is no share; the second of three is 2/3", *shard)
+			return fmt.Errorf("%q is not a shard; the second of three is 2/3", *shard)
 		}
 	}
 	top, _, nested := strings.Cut(*pattern, "/")

@@ -16,7 +16,7 @@ var syncDelays = []int{20, 5, 50}
 func delaySyncs(ms int) []string {
 	const calls = "fsync,fdatasync,pwritev2,io_submit" // Firn uses the last two for durable writes
 	return []string{"strace", "--follow-forks", "--seccomp-bpf", "--quiet=all", "--signal=none", "--output=/dev/null",
-		"--trace=" + calls, fmt.Sprintf("--inject=%s:delay_enter=%dms", calls, ms)}
+		"--trace=" + calls, fmt.Sprintf("--inject=%s:delay_enter=%dms", calls, ms), "setpriv", "--pdeathsig=KILL"}
 }
 
 // stress repeats the chosen tests beside a busy loop for each core, until one fails.
