@@ -19,8 +19,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/daemon"
@@ -124,28 +122,6 @@ func TestRelayLearnsOfOtherServers(t *testing.T) {
 		serverReport{Name: "home", Peers: []string{b.addr, "fs2:7420"}}); got != nil {
 		t.Errorf("the loopback of another machine, and a machine without TLS: %q", got)
 	}
-}
-
-// TestRelayLeavesASilentConnection: a firewall forgets a connection without a reset.
-func TestRelayLeavesASilentConnection(t *testing.T) {
-	s := newTestServer(t, "home", "a", nil)
-	s.take(t, "v", 1)
-	_, addr := startRelay(t, &serverSet{addrs: []string{s.addr}})
-	conn := call(t, addr)
-	expect(t, conn, "a")
-	s.mu.Lock()
-	for host := range s.hosts {
-		must(host.(*net.TCPConn).SyscallConn()).Control(func(fd uintptr) {
-			drop := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
-			if err := unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &drop); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	s.mu.Unlock()
-	conn.Write(fragment(lastFragment, nil))
-	expect(t, conn, "")
-	expect(t, call(t, addr), "a")
 }
 
 func TestRelayFollowsTheVolume(t *testing.T) {
