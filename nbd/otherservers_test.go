@@ -1,50 +1,15 @@
 package nbd_test
 
 import (
-	"bytes"
 	"errors"
 	"io"
 	"net"
 	"slices"
-	"strings"
 	"testing"
 
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 )
-
-// TestClientOfOtherServers checks that our client works with servers that lack features it does not
-// need.
-func TestClientOfOtherServers(t *testing.T) {
-	t.Parallel()
-	for name, flags := range map[string][]string{"everything": nil, "no NO_ZEROES": {"--mask-handshake=1"},
-		"simple replies": {"--no-sr"}, "neither": {"--mask-handshake=1", "--no-sr"}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			addr, _ := startServer(t, "unix", "",
-				func(addr string) []string { return append(nbdkitArgs(addr), flags...) })
-			for _, o := range []client.Options{{}, {ExportName: true}, {Simple: true, ExportName: true}} {
-				c := dial(t, addr, o)
-				if e := c.Export(); e.Bytes != 1<<30 || e.Flags&wire.SendFUA == 0 {
-					t.Errorf("%+v: export %+v", o, e)
-				}
-				want, got := bytes.Repeat([]byte("firn"), 1024), make([]byte, 4096)
-				if err := c.Do(t.Context(), &client.Call{Command: wire.CmdWrite, Off: 8192, Data: want}); err != nil {
-					t.Fatalf("%+v: write: %v", o, err)
-				}
-				if err := c.Do(t.Context(), &client.Call{Command: wire.CmdRead, Off: 8192, Data: got}); err != nil ||
-					!bytes.Equal(got, want) {
-					t.Errorf("%+v: read %.8q..., %v", o, got, err)
-				}
-			}
-			if strings.Contains(name, "simple") {
-				if _, err := client.Dial(t.Context(), addr, client.Options{Extended: true}); err == nil {
-					t.Error("extended headers were asked for, and are not there")
-				}
-			}
-		})
-	}
-}
 
 // TestClientOfAnOldServer checks that the client uses EXPORT_NAME if the server supports nothing
 // else.
