@@ -9,7 +9,8 @@ import (
 	"firn.io/firn/internal/authz"
 )
 
-// Visible removes the items that the caller may not see from a list. A handler calls it before it cuts a page out.
+// Visible returns the items that the caller may see. A handler calls it before it cuts a page out. It does not change
+// the list, which other callers may share, but it may return it.
 func Visible[T any](ctx context.Context, items []T) []T {
 	if v, called := ctx.Value(viewKey{}).(*view); called {
 		return visible(v, items)
@@ -22,7 +23,7 @@ func visible[T any](v *view, items []T) []T {
 		return items
 	}
 	all := v.seesAll()
-	return slices.DeleteFunc(items, func(item T) bool {
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool {
 		if j, ok := any(item).(*api.Job); ok && j.Kind == api.JobDrain {
 			return true
 		}

@@ -236,3 +236,19 @@ func TestPages(t *testing.T) {
 		}
 	}
 }
+
+// The gateway's recorder gives the same list to all who ask.
+func TestNarrowingLeavesSharedListsAlone(t *testing.T) {
+	w := newWorld(t)
+	w.grant(authz.Owner, "a-*")
+	theirs, mine := &api.VolumeActivity{Name: "b-1", Id: block.VolumeID{9}.String()}, &api.VolumeActivity{Name: "a-1"}
+	shared := []*api.VolumeActivity{theirs, mine}
+	answer := &api.ActivityResponse{Gateways: []*api.GatewayActivity{{Volumes: shared}}}
+	newView(t.Context(), w.Guard, w.Store, ann).narrow(answer)
+	if seen := answer.Gateways[0].Volumes; len(seen) != 1 || seen[0] != mine {
+		t.Errorf("the owner sees %v", seen)
+	}
+	if shared[0] != theirs || shared[1] != mine {
+		t.Errorf("the next caller gets %v", shared)
+	}
+}

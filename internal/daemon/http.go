@@ -198,6 +198,7 @@ func writeReadiness(w http.ResponseWriter, problem error) {
 func (o *Page) serveHTTP(l net.Listener) (stop func()) {
 	server := &http.Server{Handler: noteTLS(o.handler()), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
 		MaxHeaderBytes: 16 << 10,
+		ErrorLog:       slog.NewLogLogger(o.log.Handler(), slog.LevelError), // has the panics of handlers
 		ConnContext: func(ctx context.Context, nc net.Conn) context.Context {
 			return context.WithValue(ctx, socketKey{}, nc)
 		}}
