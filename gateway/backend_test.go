@@ -54,8 +54,6 @@ func (m *memory) later(f func()) {
 	m.loop.Post(f)
 }
 
-func (s blockRange) overlaps(o blockRange) bool { return s.from < o.to && o.from < s.to }
-
 func (m *memory) change(what string, from, to int64, do func() error, done func(error)) {
 	m.calls[what]++
 	s := &blockRange{uint64(from / block.Size), uint64(to / block.Size)}

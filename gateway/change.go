@@ -278,6 +278,7 @@ func (c *changeOp) start() {
 		c.v.merger.admit(c)
 		return
 	}
+	c.v.merger.startOverlapping(c.mark.blockRange)
 	c.v.claim(&c.mark)
 }
 

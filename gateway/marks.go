@@ -12,6 +12,8 @@ type blockRange struct {
 	from, to uint64
 }
 
+func (s blockRange) overlaps(o blockRange) bool { return s.from < o.to && o.from < s.to }
+
 // spanOf returns the blocks that n bytes at off touch.
 func spanOf(off, n int64) blockRange {
 	return blockRange{uint64(off / block.Size), uint64((off + n + block.Size - 1) / block.Size)}

@@ -45,6 +45,20 @@ func (m *zeroMerger) admit(c *changeOp) {
 	m.v.claim(&c.mark)
 }
 
+// startOverlapping starts the gathered changes of these blocks on their own, so that a later write does not overtake
+// them (F10).
+func (m *zeroMerger) startOverlapping(blocks blockRange) {
+	for {
+		at := slices.IndexFunc(m.queue, func(c *changeOp) bool { return c.mark.overlaps(blocks) })
+		if at < 0 {
+			return
+		}
+		c := m.queue[at]
+		m.queue = slices.Delete(m.queue, at, at+1)
+		m.v.claim(&c.mark)
+	}
+}
+
 // done is called when a change of the batch has ended.
 func (m *zeroMerger) done() {
 	if m.left--; m.left > 0 {

@@ -66,6 +66,7 @@ type pendingChange struct {
 	changeOp
 	opWaiter
 	weight  int64
+	arrival uint64 // its number in Volume.arrivals
 	parted  bool   // the caller has given up, and either ended() or left() has run; used on the loop
 	startFn func() // bound once, so that posting does not allocate
 	endFn   func()
@@ -140,9 +141,10 @@ func (v *Volume) enter(ctx context.Context, off, n int64, change bool) (weight i
 }
 
 // await posts a prepared change and waits for it.
-func (v *Volume) await(ctx context.Context, p *pendingChange, weight int64) error {
-	p.ctx, p.weight, p.finish = ctx, weight, p.endFn
+func (v *Volume) await(ctx context.Context, p *pendingChange) error {
+	p.ctx, p.finish = ctx, p.endFn
 	v.loop.Enter(p.startFn)
+	v.arrivals.remove(p.arrival)
 	if !p.wait(ctx) {
 		v.loop.Post(p.leftFn)
 		return canceled(ctx)
@@ -154,31 +156,29 @@ func (v *Volume) await(ctx context.Context, p *pendingChange, weight int64) erro
 
 // WriteAt implements block.Device.
 func (v *Volume) WriteAt(ctx context.Context, p []byte, off int64, _ block.Flags) error {
-	v.limit(ctx, off, int64(len(p)), int64(len(p)), true)
-	weight, err := v.enter(ctx, off, int64(len(p)), true)
-	if err != nil || len(p) == 0 {
+	n := int64(len(p))
+	c, err := v.arrive(ctx, off, n, n, n)
+	if c == nil {
 		return err
 	}
-	c := v.changes.Get().(*pendingChange)
 	c.prepareWrite(p, off, v.geom.Load().SizeBytes)
 	v.stats.writes.Add(1)
 	v.stats.writtenBytes.Add(uint64(len(p)))
-	return v.await(ctx, c, weight)
+	return v.await(ctx, c)
 }
 
 // WriteBuf implements block.Device.
 func (v *Volume) WriteBuf(ctx context.Context, b *payload.Buf, off int64, _ block.Flags) error {
 	defer b.Release()
-	v.limit(ctx, off, int64(b.Len()), int64(b.Len()), true)
-	weight, err := v.enter(ctx, off, int64(b.Len()), true)
-	if err != nil || b.Len() == 0 {
+	n := int64(b.Len())
+	c, err := v.arrive(ctx, off, n, n, n)
+	if c == nil {
 		return err
 	}
-	c := v.changes.Get().(*pendingChange)
 	c.prepareBuf(b, off, v.geom.Load().SizeBytes)
 	v.stats.writes.Add(1)
 	v.stats.writtenBytes.Add(uint64(b.Len()))
-	return v.await(ctx, c, weight)
+	return v.await(ctx, c)
 }
 
 // Trim implements block.Device.
@@ -188,20 +188,15 @@ func (v *Volume) Trim(ctx context.Context, off, n int64, _ block.Flags) error {
 
 // WriteZeroes implements block.Device. It is always fast, and it always frees the space.
 func (v *Volume) WriteZeroes(ctx context.Context, off, n int64, _ block.Flags) error {
-	v.limit(ctx, off, n, 0, true)
-	if err := v.refusal(off, n, true); err != nil {
-		return err
-	}
 	// Only the partial blocks at the ends are held in memory.
-	weight, err := v.enter(ctx, off, min(n, 2*block.Size), true)
-	if err != nil || n == 0 {
+	c, err := v.arrive(ctx, off, n, 0, min(n, 2*block.Size))
+	if c == nil {
 		return err
 	}
-	c := v.changes.Get().(*pendingChange)
 	c.prepareZero(off, n, v.geom.Load().SizeBytes)
 	v.stats.zeroes.Add(1)
 	v.stats.zeroedBytes.Add(uint64(n))
-	return v.await(ctx, c, weight)
+	return v.await(ctx, c)
 }
 
 // Flush implements block.Device. Every write was durable before it was answered (W1), so there is

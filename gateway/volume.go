@@ -32,7 +32,8 @@ type Volume struct {
 	over  atomic.Pointer[error] // why the attachment ended
 	stats volumeCounters
 
-	limiter *limiter
+	limiter  *limiter
+	arrivals arrivalQueue
 
 	// Used only on the loop.
 	marks   blockClaims

@@ -1,6 +1,10 @@
 package iscsi
 
-import "firn.io/firn/iscsi/pdu"
+import (
+	"firn.io/firn/internal/hangup"
+	"firn.io/firn/iscsi/pdu"
+	"firn.io/firn/iscsi/scsi"
+)
 
 // Some initiators choose their ISIDs at random (libiscsi, and therefore QEMU). When they lose a
 // connection they log in again with a new ISID, so no session is reinstated. Commands that they
@@ -31,6 +35,19 @@ func (s *Server) doubtSiblings(l *loginPhase) {
 	s.mu.Unlock()
 	for _, n := range siblings {
 		n.doubt()
+	}
+}
+
+// HoldBacklog is called before a new client uses a unit (rule F10). The unit's sessions that have commands unread, or
+// queued behind an ORDERED one, start no more until their initiator has answered a ping: it may be dead.
+func (s *Server) HoldBacklog(u *scsi.Unit) {
+	for _, n := range s.sharing(u) {
+		n.mu.Lock()
+		queued := n.ordered > 0
+		n.mu.Unlock()
+		if queued || hangup.Unread(n.c.nc) > 0 || hangup.Seen(n.c.nc) {
+			n.doubt()
+		}
 	}
 }
 

@@ -52,3 +52,27 @@ func TestLateCommandsOfALostConnection(t *testing.T) {
 		t.Errorf("a %v, status %#x", h.Opcode(), h[3])
 	}
 }
+
+func TestBacklogWaitsForASignOfLife(t *testing.T) {
+	t.Parallel()
+	dev, resume := held(1 << 20)
+	defer resume()
+	u := unit(t, dev)
+	addr, s := serveUnit(t, u, iscsi.Access{}, iscsi.Options{})
+	old := intrude(t, addr)
+	old.send(command(2, 2, pdu.Final|pdu.Write, 512, write10(0, 1), make([]byte, 512)))
+	old.send(command(3, 3, pdu.Final|pdu.Write|pdu.AttrOrdered, 512, write10(8, 1), bytes.Repeat([]byte{1}, 512)))
+	old.ping(4)
+	s.HoldBacklog(u)
+	asked := old.next().Word(pdu.AtTTT)
+	resume()
+	for i := range uint32(20) {
+		old.ping(100 + i)
+	}
+	got := make([]byte, 1)
+	if err := dev.ReadAt(t.Context(), got, 8*512); err != nil || got[0] != 0 {
+		t.Fatalf("the write of a silent initiator has landed late: read %d, %v", got[0], err)
+	}
+	old.pong(asked)
+	old.await(3)
+}

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,6 +20,11 @@ type connReader struct {
 	// sets no deadlines.
 	now   func() time.Time
 	stall time.Duration
+
+	// received counts the bytes read. handled is its value when the reader last came back for more, and reading is
+	// set while it waits for them. Other connections look at these (see order.go).
+	received, handled atomic.Int64
+	reading           atomic.Bool
 
 	// mu serializes deadline and interrupt, so that a later deadline cannot undo an interrupt.
 	mu          sync.Mutex
@@ -111,12 +117,15 @@ func (in *connReader) read(p []byte, within bool) (int, error) {
 			return 0, err
 		}
 	}
-	if !within || in.stall == 0 {
-		return in.nc.Read(p)
+	if within && in.stall != 0 {
+		in.deadline(in.now().Add(in.stall))
+		defer in.deadline(time.Time{})
 	}
-	in.deadline(in.now().Add(in.stall))
+	in.handled.Store(in.received.Load())
+	in.reading.Store(true)
 	n, err := in.nc.Read(p)
-	in.deadline(time.Time{})
+	in.reading.Store(false)
+	in.received.Add(int64(n))
 	return n, err
 }
 

@@ -1,17 +1,12 @@
 package nbd
 
-import (
-	"context"
-	"time"
-)
+import "time"
 
 const (
 	// kernelDepth is how many requests Linux keeps in flight on one connection.
 	kernelDepth = 128
 	// hangupPoll is how often a connection that waits for a limited Backend is checked for a hangup.
 	hangupPoll = 10 * time.Millisecond
-	// maxDepartureWait is the longest that a new connection waits for those of departed clients.
-	maxDepartureWait = 5 * time.Second
 )
 
 // limitedBackend is a Backend that may hold requests back to keep a rate. Only Firn's own devices do.
@@ -35,28 +30,4 @@ func (b *backlog) age(stalled time.Duration) time.Duration {
 	age := stalled - b.stalls[b.next]
 	b.stalls[b.next], b.next = stalled, (b.next+1)%kernelDepth
 	return age
-}
-
-// awaitDeparted waits for the older connections to c's export whose clients have hung up. Their writes, which a limit
-// has held back, must not land after those of c.
-func (c *conn) awaitDeparted(ctx context.Context) {
-	_, export := c.identity()
-	var older []*conn
-	c.s.mu.Lock()
-	for o := range c.s.conns {
-		if _, e := o.identity(); o.number < c.number && e.ID == export.ID {
-			older = append(older, o)
-		}
-	}
-	c.s.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, maxDepartureWait)
-	defer cancel()
-	for _, o := range older {
-		if gone(o.raw) {
-			select {
-			case <-o.over:
-			case <-ctx.Done():
-			}
-		}
-	}
 }

@@ -44,6 +44,8 @@ type requestPiece struct {
 	head []byte
 	// arrived is when the piece may have reached the socket. It is zero unless the Backend is limited.
 	arrived time.Time
+	// change is the number that exportWriter.begin has given to a piece of a change.
+	change uint64
 }
 
 var requests = sync.Pool{New: func() any { return new(request) }}
@@ -137,6 +139,9 @@ func (p *requestPiece) run() {
 // end records the piece's outcome. The last piece to end also sends the request's reply.
 func (p *requestPiece) end(err error) {
 	q := p.req
+	if isChange(q.Command) {
+		q.s.writer.end(p.change)
+	}
 	if err != nil {
 		q.fail(err)
 		q.s.leaveOn(err, q.Request)

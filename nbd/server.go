@@ -36,6 +36,7 @@ type Server struct {
 	closing   bool
 	listeners *accept.Listeners
 	conns     map[*conn]struct{}
+	writers   map[string]*writerSet // by export
 	// stages counts conns by stage. number is the number of the newest connection.
 	stages [numStages]int
 	number uint64
@@ -92,6 +93,7 @@ func NewServer(exports Exports, opt Options) *Server {
 		bytes:     newBudget(opt.TotalBytes),
 		listeners: accept.New(),
 		conns:     map[*conn]struct{}{},
+		writers:   map[string]*writerSet{},
 	}
 	s.life, s.kill = context.WithCancel(context.Background())
 	return s
@@ -516,10 +518,14 @@ func (c *conn) transmit(ctx context.Context, h *handshake) error {
 		return err
 	}
 	target, hungUp := newTarget(h.entered), make(chan struct{})
-	if target.limited() {
-		c.awaitDeparted(ctx)
+	writer, leave := c.s.joinWriters(c, h.entered.Info)
+	defer leave()
+	defer writer.finished.Store(true)
+	if err := awaitDeparted(ctx, writer.set.departedBefore(writer, true)); err != nil {
+		return err
 	}
 	s := &session{
+		writer:     writer,
 		ctx:        hangup.With(ctx, hungUp),
 		cancel:     c.cancel,
 		target:     target,
@@ -546,6 +552,7 @@ func (c *conn) transmit(ctx context.Context, h *handshake) error {
 		return ErrServerClosed
 	}
 	err := s.serve()
+	writer.finished.Store(true)
 	c.parted = err == nil
 	if err != nil && s.out.reason() == errMoved {
 		err = errMoved

@@ -27,6 +27,7 @@ type session struct {
 	// client may be a kernel that would wait forever for a reply.
 	resumes bool
 	target  *resolvedBackend
+	writer  *exportWriter
 	headers wire.Headers
 	// contexts are the metadata contexts that the client has selected.
 	contexts []metaContext
@@ -169,6 +170,10 @@ func onlyResponses(c wire.Command) bool {
 	return c == wire.CmdRead || c == wire.CmdBlockStatus || c == wire.CmdCache
 }
 
+func isChange(c wire.Command) bool {
+	return c == wire.CmdWrite || c == wire.CmdTrim || c == wire.CmdWriteZeroes
+}
+
 // handle starts one request, or answers it. An error ends the connection.
 func (s *session) handle(r wire.Request) error {
 	if r.Command == wire.CmdDisc {
@@ -192,6 +197,11 @@ func (s *session) handle(r wire.Request) error {
 	}
 	if r.Command == wire.CmdRead && !s.gate.shut.Load() && s.lend(r) {
 		return nil
+	}
+	if isChange(r.Command) {
+		if err := s.awaitTurn(); err != nil {
+			return err
+		}
 	}
 	if in, err := s.enter(); err != nil {
 		return err
@@ -300,7 +310,7 @@ func (s *session) statusPayload(r *wire.Request) (contexts []metaContext, err er
 // check refuses requests that must not reach the Backend.
 func (s *session) check(r wire.Request) (wire.Errno, string) {
 	t := s.target
-	changes := r.Command == wire.CmdWrite || r.Command == wire.CmdTrim || r.Command == wire.CmdWriteZeroes
+	changes := isChange(r.Command)
 	switch {
 	case !s.offers(r.Command):
 		return wire.EINVAL, "unknown command"
@@ -556,6 +566,9 @@ func (s *session) take(n int64) (budgetCharge, error) {
 // dispatch gives a piece to an idle worker or starts a new one. At the limit of workers it waits
 // for one.
 func (s *session) dispatch(p *requestPiece) error {
+	if isChange(p.req.Command) {
+		p.change = s.writer.begin()
+	}
 	if s.target.limited() {
 		p.arrived = s.watch.now().Add(-s.unread.age(s.watch.stalled))
 	}

@@ -2,10 +2,9 @@ package nbd
 
 import (
 	"net"
-	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"firn.io/firn/internal/hangup"
 )
 
 // watchTicks is how many times a watch checks the client within disconnectWatch.timeout.
@@ -73,30 +72,10 @@ func (w *disconnectWatch) left() bool {
 
 // check reports whether the client has gone, and if so closes hungUp.
 func (w *disconnectWatch) check() bool {
-	left := gone(w.nc)
+	left := hangup.Seen(clearConn(w.nc))
 	if left && w.hungUp != nil {
 		close(w.hungUp)
 		w.hungUp = nil
 	}
 	return left
-}
-
-// gone reports whether the peer has closed its end, even if unread data precedes that. It returns
-// false for a connection that is not a socket.
-func gone(nc net.Conn) bool {
-	sc, ok := clearConn(nc).(syscall.Conn)
-	if !ok {
-		return false
-	}
-	rc, err := sc.SyscallConn()
-	if err != nil {
-		return true
-	}
-	closed := false
-	err = rc.Control(func(fd uintptr) {
-		p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
-		n, err := unix.Poll(p, 0)
-		closed = err == nil && n > 0 && p[0].Revents&(unix.POLLRDHUP|unix.POLLHUP|unix.POLLERR) != 0
-	})
-	return closed || err != nil
 }

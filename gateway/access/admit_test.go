@@ -196,3 +196,5 @@ func TestFrontends(t *testing.T) {
 		t.Errorf("%s are left: %v", left, err)
 	}
 }
+
+func (f *frontend) AwaitBacklog(context.Context, block.VolumeID) error { return nil }

@@ -19,10 +19,23 @@ type Frontend interface {
 	Disconnect(ctx context.Context, id block.VolumeID, r gateway.Release) (int, error)
 	// Review puts the clients that wait for a volume of another gateway through Gate.Admit again.
 	Review(ctx context.Context) error
+	// AwaitBacklog returns when no change that it has received for a volume can land after those of a client that
+	// enters now (F10).
+	AwaitBacklog(ctx context.Context, id block.VolumeID) error
 }
 
 // Register adds a frontend. All must be registered before any of them, or the gateway's API, begins to serve.
 func (g *Gate) Register(f Frontend) { g.frontends = append(g.frontends, f) }
+
+// AwaitBacklog calls that method of all frontends.
+func (g *Gate) AwaitBacklog(ctx context.Context, id block.VolumeID) error {
+	for _, f := range g.frontends {
+		if err := f.AwaitBacklog(ctx, id); err != nil {
+			return block.Wrap(block.Unavailable, err, "volume %s", id)
+		}
+	}
+	return nil
+}
 
 // Users names the hosts that use a volume at this gateway, over any protocol.
 func (g *Gate) Users(id block.VolumeID) []string { return g.usersExcept(id, meta.Host{}) }

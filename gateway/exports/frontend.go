@@ -44,3 +44,8 @@ func (f Frontend) Disconnect(ctx context.Context, id block.VolumeID, r gateway.R
 
 // Review implements access.Frontend. No NBD client waits for a volume that another gateway has.
 func (f Frontend) Review(context.Context) error { return nil }
+
+// AwaitBacklog implements access.Frontend.
+func (f Frontend) AwaitBacklog(ctx context.Context, id block.VolumeID) error {
+	return f.Server.AwaitBacklog(ctx, id.String())
+}

@@ -123,6 +123,9 @@ type Server struct {
 // share returns the volume's unit for one session. The unit is standby if another gateway has the
 // volume, and otherwise active. release ends the session's use.
 func (v *Server) share(ctx context.Context, g block.Geometry) (*sharedUnit, error) {
+	if err := v.gate.AwaitBacklog(ctx, g.ID); err != nil {
+		return nil, err
+	}
 	u := v.use(g.ID, nil)
 	if u == nil {
 		// This reads the metadata store, so it must not hold mu: the loop takes mu, and the I/O of
@@ -209,6 +212,14 @@ func (v *Server) Disconnect(ctx context.Context, id block.VolumeID, r gateway.Re
 		u.retire(ctx)
 	}
 	return 0, nil
+}
+
+// AwaitBacklog implements access.Frontend. Running commands have reached the volume, so nothing has to be waited for.
+func (v *Server) AwaitBacklog(_ context.Context, id block.VolumeID) error {
+	if u := v.find(id); u != nil {
+		v.server.HoldBacklog(u.unit)
+	}
+	return nil
 }
 
 // ReloadReservations makes the volume's sessions obey the current reservations. v may be nil.
