@@ -117,7 +117,11 @@ func (t *attachOp) acquire() {
 	lease := c.leased()
 	if lease == 0 {
 		if c.loop.Now().Sub(t.began) > ownerTimeout {
-			t.end(nil, block.Errorf(block.Unavailable, "this gateway has no lease: the metadata store does not answer"))
+			err := block.Errorf(block.Unavailable, "this gateway has no lease: the metadata store does not answer")
+			if c.CutOff() {
+				err = ErrCutOff
+			}
+			t.end(nil, err)
 			return
 		}
 		c.loop.After(tickEvery, t.acquire)

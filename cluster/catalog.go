@@ -102,6 +102,7 @@ func (c *Client) catalogChanged(changes []meta.KV) {
 	for _, kv := range changes {
 		switch {
 		case strings.HasPrefix(kv.Key, meta.NodesPrefix):
+			c.noteRemote(kv)
 			c.nodeChanged(c.catalog.nodes.Get(kv.Key))
 		case strings.HasPrefix(kv.Key, meta.GroupsPrefix):
 			c.groupChanged(c.catalog.groups.Get(kv.Key))

@@ -133,6 +133,9 @@ type Client struct {
 	freeOps     []*commandOp
 	freeQueries []*readQuery
 
+	remote map[block.NodeID]bool // the nodes of other processes
+	reach  *reachWatch           // nil while all is well
+
 	demand   demandReporter
 	counters Counters
 }
@@ -234,6 +237,7 @@ func New(cfg Config) *Client {
 		ownKeys:     map[block.VolumeID]ownerClaim{},
 		held:        map[block.VolumeID]ownerClaim{},
 		spread:      cfg.Spread,
+		remote:      map[block.NodeID]bool{},
 	}
 	if c.spread == nil {
 		c.spread = &Spread{}
@@ -246,6 +250,7 @@ func New(cfg Config) *Client {
 	c.catalog = newCatalog(cfg)
 	if cfg.Gateway.ID != "" {
 		c.session = meta.NewSession(c.loop, cfg.Store, meta.OwnerTTL, c.granted, nil)
+		c.session.Withhold = c.CutOff
 	}
 	return c
 }
@@ -434,6 +439,7 @@ func (c *Client) tick() {
 		unknown = unknown || len(q.group.replicas) == 0
 		q.send()
 	}
+	c.watchReach()
 	if unknown {
 		c.catalog.relistGroups()
 	}

@@ -74,6 +74,8 @@ type nodeCall struct {
 	node block.NodeID // the node of conn; still set after the call has ended
 	sent clock.Instant
 	era  block.Era
+	// due is the Client.round from which a command or a query is overdue. It is 0 for other calls.
+	due uint64
 	// advisory calls say nothing about whether the node serves data: they neither raise nor end a suspicion.
 	advisory bool
 	// waits is the time of the node's last report that it still works on this call, or 0 if there was none.
@@ -272,6 +274,9 @@ func (r *clientHandler) Receive(p transport.Peer, m transport.Message) {
 			cl.elsewhere()
 		}
 		return
+	}
+	if c.resp.Status == wire.StatusOK && cl.ticket.bytes > 0 {
+		c.reach.completed(cl.node)
 	}
 	c.forget(cl)
 	cl.ended(&c.resp, m.Payloads)

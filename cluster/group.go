@@ -118,6 +118,7 @@ func (g *groupRoute) pick(skip []block.NodeID) block.NodeID {
 
 // submit sends op, or queues it until a node can take it.
 func (g *groupRoute) submit(op *commandOp) {
+	op.due = g.client.round + stallTicks
 	if g.leader != 0 && len(g.retry) == 0 {
 		if op.send(g.leader) {
 			return

@@ -57,6 +57,7 @@ func (c *Client) newQuery(ctx context.Context, s *opStream) *readQuery {
 	if f := s.att.frozen; f != nil {
 		q.req.Generation = f.Generation
 	}
+	q.due = c.round + stallTicks
 	s.att.linkQuery(q)
 	s.countRequest()
 	return q

@@ -194,6 +194,12 @@ func (s *scripted) receive(a requested) {
 		a.reply(wire.Response{Status: wire.StatusOK, Health: leaders.Encode(s.standings[a.node])})
 		return
 	}
+	if a.req.Kind == wire.ReqConnections { // a probe of reachWatch
+		if !s.silent[a.node] {
+			a.reply(wire.Response{Status: wire.StatusOK})
+		}
+		return
+	}
 	s.log = append(s.log, a)
 	if s.silent[a.node] || s.script != nil && s.script(a) {
 		return

@@ -27,6 +27,8 @@ type Spread struct {
 	of      map[block.VolumeID]*Client
 	owners  func(block.VolumeID)  // see FollowOwners
 	away    map[block.NodeID]bool // nodes that a client has lost contact with, until any client hears from them
+	cutOff  []*Client             // see setCutOff
+	reached []block.NodeID
 }
 
 // join adds a client and returns the first one.

@@ -338,6 +338,14 @@ func (s *Server) Disconnect(ctx context.Context, u *scsi.Unit) (int, error) {
 	return len(all), nil
 }
 
+// Drop is like Disconnect, but does not wait. It calls before with the target of each session that it is about to end.
+func (s *Server) Drop(u *scsi.Unit, before func(target string)) {
+	for _, n := range s.sharing(u) {
+		before(n.target.Name)
+		n.c.nc.Close()
+	}
+}
+
 // Stats returns the server's counters and current state.
 func (s *Server) Stats() Stats {
 	s.mu.Lock()

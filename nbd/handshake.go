@@ -178,8 +178,9 @@ func (h *handshake) infoOrGo(ctx context.Context, o wire.Option, data []byte) {
 		if e, err = h.open(r.Name); err == nil {
 			info, h.entered, h.name = e.Info, e, r.Name
 		}
-	} else {
-		info, err = h.exports.Info(ctx, r.Name)
+	} else if info, err = h.exports.Info(ctx, r.Name); err == nil && info.CutOff {
+		h.refuse(o, wire.RepErrCutOff, "this server is cut off from its storage: use another one, or try again later")
+		return
 	}
 	if err != nil {
 		h.refuse(o, refusalOf(err), err.Error())

@@ -126,6 +126,9 @@ type Info struct {
 	ReadOnly bool
 	// Restricted tells `firn attach` that ReadOnly is set only because the client lacks a right.
 	Restricted bool
+	// CutOff means that this server cannot reach the export's storage. It then refuses NBD_OPT_INFO, which makes
+	// `firn attach` look for another server. Clients can still enter the export.
+	CutOff bool
 	// MultiConn promises that a flush on one connection covers the writes answered on all
 	// connections, and that every connection sees those writes.
 	MultiConn bool

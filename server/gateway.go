@@ -296,7 +296,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	parts.Push("record of activity", func(context.Context) error { stopActivity(); return nil })
 	gate := access.New(access.Config{Log: parts.Log, ID: cfg.id, Store: cfg.store, Gateway: volumes,
 		Others: near.Others, Epoch: s.catalog.Epoch, Activity: s.activity, Guard: s.guard, Users: front.users,
-		Known: clients[0].client.KnownVolume})
+		Known: clients[0].client.KnownVolume, CutOffFrom: clients[0].client.CutOffFrom})
 	near.gate = gate
 	if s.own, err = newOwnClient(parts); err != nil {
 		return nil, err
@@ -421,6 +421,9 @@ func (f *gatewayListeners) newNBD(volumes nbd.Exports, parts *daemon.Stack, fail
 
 // ready returns the reason why no volume can be attached here now, or nil.
 func (s *servedGateway) ready(ctx context.Context) error {
+	if s.clients[0].client.CutOff() {
+		return cluster.ErrCutOff
+	}
 	if err := s.api.Ready(ctx); err != nil {
 		return err
 	}

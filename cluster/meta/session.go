@@ -31,6 +31,9 @@ const (
 //
 // All methods except Term are called on the loop.
 type Session struct {
+	// Withhold may be set before Start. While it returns true, the session lets its lease run out, and gets no other.
+	Withhold func() bool
+
 	loop    loop.Loop
 	store   Store
 	ttl     time.Duration
@@ -111,11 +114,26 @@ func (s *Session) step() {
 		return
 	}
 	s.busy = true
+	if s.Withhold != nil && s.Withhold() {
+		s.ping()
+		return
+	}
 	if s.Lease() == 0 {
 		s.grant()
 		return
 	}
 	s.keepAlive()
+}
+
+// ping keeps Term.Problem up to date, and renews nothing.
+func (s *Session) ping() {
+	var err error
+	s.loop.Do(loop.Lease, func() { _, err = s.store.Get(s.ctx, GatewaysPrefix) }, func() {
+		t := s.Term()
+		s.busy, t.Problem = false, err
+		s.term.Store(&t)
+		s.later(s.ttl / 6)
+	})
 }
 
 func (s *Session) grant() {

@@ -46,6 +46,8 @@ type Config struct {
 	Users peercred.Users
 	// Known returns a volume's record as last seen, without asking etcd. It may be nil.
 	Known func(block.VolumeID) (meta.VolumeMeta, bool)
+	// CutOffFrom is cluster.Client.CutOffFrom. It may be nil.
+	CutOffFrom func(block.VolumeID) bool
 	// Epoch returns the epoch of a volume's attachment to this gateway, or 0.
 	Epoch func(context.Context, block.VolumeID) (block.Epoch, error)
 	// Activity records how long requests take.
@@ -67,6 +69,7 @@ type Gate struct {
 	held      heldPermits
 	hosts     *hostTracker
 	frontends []Frontend
+	cutOff    func(block.VolumeID) bool
 }
 
 // New returns a Gate without frontends. It must be closed.
@@ -79,12 +82,15 @@ func New(cfg Config) *Gate {
 	}
 	return &Gate{log: cfg.Log, id: cfg.ID, store: cfg.Store, gateway: cfg.Gateway, others: cfg.Others,
 		epoch: cfg.Epoch, activity: cfg.Activity, guard: cmp.Or(cfg.Guard, authz.Unguarded()), hosts: newHosts(),
-		users: cfg.Users, subjects: subjects{store: cfg.Store, known: cfg.Known},
+		users: cfg.Users, subjects: subjects{store: cfg.Store, known: cfg.Known}, cutOff: cfg.CutOffFrom,
 		held: heldPermits{cuts: map[*Permit]func(){}}}
 }
 
 // ID returns the gateway's id.
 func (g *Gate) ID() string { return g.id }
+
+// CutOffFrom reports whether a volume's clients should use another gateway (F11).
+func (g *Gate) CutOffFrom(id block.VolumeID) bool { return g.cutOff != nil && g.cutOff(id) }
 
 // Close ends the countdowns of absent hosts and the reviews of permits, and waits for them.
 func (g *Gate) Close() {

@@ -81,7 +81,9 @@ func (e volumeExports) Info(ctx context.Context, name string) (nbd.Info, error) 
 	if err != nil {
 		return nbd.Info{}, err
 	}
-	return p.restrict(device.Info(p.geometry)), nil
+	info := p.restrict(device.Info(p.geometry))
+	info.CutOff = e.gate.CutOffFrom(p.ID)
+	return info, nil
 }
 
 // Open implements nbd.Exports.

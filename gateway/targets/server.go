@@ -57,7 +57,7 @@ func New(ctx context.Context, cfg Config) (targets *Server, stop func(context.Co
 	view := &iscsiView{self: cfg.ID, tag: cfg.Tag, store: cfg.Store}
 	targets = &Server{log: cfg.Log, gateway: cfg.Gateway, store: cfg.Store, view: view, others: cfg.Others,
 		gate: cfg.Gate, auto: cfg.Automatic, nbdRules: cfg.NBDRules, config: newTargetConfig(cfg.Store),
-		listener: cfg.Listener, units: map[block.VolumeID]*sharedUnit{}}
+		listener: cfg.Listener, units: map[block.VolumeID]*sharedUnit{}, dropped: map[string]block.VolumeID{}}
 	targets.enter = targets.attach
 	view.volumeChanged, view.admissionChanged = targets.volumeChanged, targets.config.again
 	cfg.Gateway.FollowOwners(targets.ownerChanged)
@@ -69,9 +69,10 @@ func New(ctx context.Context, cfg Config) (targets *Server, stop func(context.Co
 	}
 	server := iscsi.NewServer(targets, opt)
 	targets.server = server
-	stopFollowing := targets.follow(cfg.Loop)
+	stopFollowing, stopWatching := targets.follow(cfg.Loop), targets.watchCutOff()
 	return targets, func(ctx context.Context) error {
 		stopFollowing()
+		stopWatching()
 		err := daemon.StopClients(ctx, cfg.Log, "iSCSI", server.Shutdown)
 		targets.serving.Wait()
 		stopView()
@@ -118,6 +119,8 @@ type Server struct {
 
 	mu    sync.Mutex
 	units map[block.VolumeID]*sharedUnit
+	// dropped has the targets that take no logins, each with a volume that the gateway is cut off from.
+	dropped map[string]block.VolumeID
 }
 
 // share returns the volume's unit for one session. The unit is standby if another gateway has the

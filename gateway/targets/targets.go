@@ -141,6 +141,9 @@ func isSnapshot(g block.Geometry) bool {
 
 // Access implements iscsi.Targets.
 func (v *Server) Access(ctx context.Context, target string, who iscsi.Initiator) (iscsi.Access, error) {
+	if err := v.checkNotDropped(target); err != nil {
+		return iscsi.Access{}, err
+	}
 	c, err := v.config.now(ctx)
 	if err != nil {
 		return iscsi.Access{}, err

@@ -546,7 +546,8 @@ func (d *Device) check(ctx context.Context, f finding) {
 		case d.stopping <- s:
 		default:
 		}
-	case now.Sub(d.answered) > stuckTime && d.onlyOthersRespond(ctx, s.Gateway):
+	case (refusedAs(f.err, wire.RepErrCutOff) || now.Sub(d.answered) > stuckTime) &&
+		d.onlyOthersRespond(ctx, s.Gateway):
 		if d.Status().Incarnation != s.Incarnation {
 			break // the connections were replaced during the queries
 		}

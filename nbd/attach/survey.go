@@ -162,6 +162,10 @@ func askBatch(ctx context.Context, batch []surveyQuery) error {
 		for i := range batch {
 			q := &batch[i]
 			export, err := info(q.d.export())
+			if refusedAs(err, wire.RepErrCutOff) {
+				q.unknown = true
+				continue // the other devices must learn it in this round, too
+			}
 			if q.unknown = err != nil || backendOf(export, q.d.cfg) != q.d.Status().Backend; err != nil {
 				return err
 			}

@@ -121,6 +121,8 @@ const (
 	// RepErrReplaced is a refusal specific to Firn. Another host has taken over the export, and this
 	// device will never be admitted again.
 	RepErrReplaced = repErr | 0x4649
+	// RepErrCutOff is a refusal specific to Firn. The server cannot reach its storage, but another one may.
+	RepErrCutOff = repErr | 0x464a
 )
 
 // IsError reports whether the reply refuses the option.
