@@ -44,12 +44,15 @@ type leaderTerm struct {
 	// from the election or from etcd's last restore, whichever is later. From then on, a volume that the
 	// catalog shows in its first generation has never had a snapshot, and so has no clones.
 	informed bool
+	// damaged has the keys that cannot be read. They may need any snapshot or group, so those stay (D1).
+	damaged map[string]bool
 }
 
 func newLeadership(c *Coordinator, guard meta.Guard) *leaderTerm {
 	l := &leaderTerm{
 		c:        c,
 		guard:    guard,
+		damaged:  map[string]bool{},
 		view:     newView(guard.Term()),
 		deletes:  map[block.VolumeID]*deleteTask{},
 		changing: map[block.VolumeID]bool{},
@@ -69,7 +72,11 @@ func newLeadership(c *Coordinator, guard meta.Guard) *leaderTerm {
 		{meta.VolumesPrefix, l.volumeChanged},
 	} {
 		l.watchCaches = append(l.watchCaches, meta.NewWatchCache(c.cfg.Loop, c.cfg.Store, m.prefix, func(kv meta.KV) {
+			delete(l.damaged, kv.Key)
 			if err := m.changed(kv); err != nil {
+				if kv.Exists() && block.KindOf(err) == block.Corrupt {
+					l.damaged[kv.Key] = true
+				}
 				c.cfg.Log.Error("cannot read an entry in the catalog, which is ignored", "err", err)
 			}
 		}, l.schedule))
@@ -234,8 +241,10 @@ func (l *leaderTerm) work() {
 	l.dropSnapshots(complete)
 	l.repair()
 	if settled {
-		l.forgetAbandoned()
-		l.dismiss()
+		if len(l.damaged) == 0 {
+			l.forgetAbandoned()
+			l.dismiss()
+		}
 		l.improve()
 		l.balance()
 	}

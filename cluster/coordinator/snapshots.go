@@ -73,7 +73,7 @@ func (l *leaderTerm) dropSnapshots(complete bool) {
 func (l *leaderTerm) hasAllClones() bool {
 	now := l.c.cfg.Loop.Now()
 	switch {
-	case l.view.awaitsGroups():
+	case l.view.awaitsGroups(), len(l.damaged) > 0:
 		l.complete = 0
 		return false
 	case l.complete == 0:

@@ -122,7 +122,7 @@ func (a *StoredAccess) Write(ctx context.Context, s Store, want Access) (bool, e
 		next, bytes := *a, 0
 		t := Txn{If: []Cond{Unchanged(a.head), Unchanged(a.clusterKV)}}
 		if a.head.Exists() {
-			t.If = append(t.If, ValueIs(AccessKey, a.head.Value)) // a restored store gives out revisions twice
+			t.If = append(t.If, sameValue(a.head)) // a restored store gives out revisions twice
 		}
 		for i, p := range want.parts {
 			if p.equal(a.parts[i]) {

@@ -28,6 +28,9 @@ func (d *Drains) HasNode(node block.NodeID) bool { return d.nodes[node] }
 
 // Change applies a change of a key below DrainsPrefix.
 func (d *Drains) Change(kv KV) error {
+	if kv.sum == damaged {
+		return errDamaged(kv.Key)
+	}
 	name := strings.TrimPrefix(kv.Key, DrainsPrefix)
 	if d.nodes == nil {
 		d.nodes, d.disks = map[block.NodeID]bool{}, map[block.DiskID]bool{}

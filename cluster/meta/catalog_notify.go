@@ -179,7 +179,7 @@ func SaveOutbox(ctx context.Context, s Store, c *ChannelState, box Outbox) error
 	if bytes.Equal(encode(box), encode(c.Outbox)) {
 		return nil
 	}
-	r, err := s.Txn(ctx, Txn{If: []Cond{ValueIs(c.channel.Key, c.channel.Value), Unchanged(c.outbox)},
+	r, err := s.Txn(ctx, Txn{If: []Cond{sameValue(c.channel), Unchanged(c.outbox)},
 		Then: []Op{Put(c.outbox.Key, encode(box), 0), Read(c.outbox.Key)}})
 	if err != nil {
 		return err

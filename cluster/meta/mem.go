@@ -115,6 +115,18 @@ func (m *Mem) Restore(b MemBackup) {
 	m.resync(func(*memWatch) bool { return true })
 }
 
+// Damage changes the stored bytes of a key and its value without a new revision, as a bad disk does.
+func (m *Mem) Damage(key string, change func(stored *KV)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	kv := m.keys[key]
+	kv.Value = slices.Clone(kv.Value)
+	change(&kv)
+	delete(m.keys, key)
+	m.keys[kv.Key] = kv
+	m.resync(func(*memWatch) bool { return true })
+}
+
 func (m *Mem) renewAll() {
 	now := m.clock.Now()
 	for _, l := range m.leases {
@@ -308,7 +320,7 @@ func (m *Mem) get(key string) KV {
 
 // Get implements Store.
 func (c *MemClient) Get(ctx context.Context, key string) (kv KV, err error) {
-	err = c.do(ctx, CallGet, "read "+key, func(m *Mem) error { kv = m.get(key); return nil })
+	err = c.do(ctx, CallGet, "read "+key, func(m *Mem) error { kv = m.get(key).Verified(); return nil })
 	return kv, err
 }
 
@@ -321,7 +333,7 @@ func (c *MemClient) List(ctx context.Context, prefix string) (kvs []KV, at Revis
 		at = m.rev
 		for k, kv := range m.keys {
 			if strings.HasPrefix(k, prefix) {
-				kvs = append(kvs, kv)
+				kvs = append(kvs, kv.Verified())
 			}
 		}
 		slices.SortFunc(kvs, func(a, b KV) int { return cmp.Compare(a.Key, b.Key) })
@@ -379,19 +391,19 @@ func (m *Mem) run(ops []Op, r *TxnResult) error {
 		old := m.get(op.key)
 		switch op.kind {
 		case opPut:
-			kv := KV{Key: op.key, Value: op.value, Created: old.Created, Modified: next, Lease: op.lease}
+			kv := KV{Key: op.key, Value: op.stored(), Created: old.Created, Modified: next, Lease: op.lease}
 			if !old.Exists() {
 				kv.Created = next
 			}
 			m.keys[op.key] = kv
-			changes = append(changes, Change{KV: kv})
+			changes = append(changes, Change{KV: kv.Verified()})
 		case opDelete:
 			if old.Exists() {
 				delete(m.keys, op.key)
 				changes = append(changes, Change{KV: KV{Key: op.key, Modified: next}, Deleted: true})
 			}
 		case opRead:
-			r.Read = append(r.Read, old)
+			r.Read = append(r.Read, old.Verified())
 		}
 	}
 	if len(changes) > 0 {

@@ -9,6 +9,7 @@ import (
 // VolumeRecord is a group's replicated record of a volume (S8), as of the last Fence or settings
 // change in that group.
 type VolumeRecord struct {
+	Group      block.GroupID
 	Epoch      block.Epoch
 	Nonce      block.Nonce
 	Generation block.Generation
@@ -35,6 +36,8 @@ func (r *VolumeRecord) Agrees(v *VolumeMeta) bool {
 		return len(r.Value) == 0 // there is nothing to rebuild the volume from
 	case v.State == Deleting:
 		return !r.refutesDeletion(v)
+	case r.refutesSize(v), r.correctsSpans(v):
+		return false
 	}
 	return v.Settings >= r.Settings && v.Epoch >= r.Epoch && v.Generation >= r.Generation && v.Layout >= r.Layout
 }
@@ -86,6 +89,9 @@ func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRe
 			all, err := DecodeSnapshots(snapshots)
 			if err != nil {
 				return false, err
+			}
+			if n := len(all.Snapshots); n > 0 { // the list may have outlived a damaged record of the volume
+				v.Generation = max(v.Generation, all.Snapshots[n-1].Generation+1)
 			}
 			// The volume's size at each recovered snapshot is unknown, so use the largest known size. If
 			// that is too large, the extra part of the snapshot just reads as zeros.
@@ -169,12 +175,18 @@ func (r *VolumeRecord) correct(ctx context.Context, s Store, v *VolumeMeta, kv K
 // raise updates v from the group's record. If the epoch rises, the next owner waits as after a forced
 // removal (F3), because the owner in the record may be alive.
 func (r *VolumeRecord) raise(v *VolumeMeta, all *SnapshotsMeta) error {
-	if r.Layout > v.Layout {
+	if wrong := r.correctsSpans(v); wrong || r.Layout > v.Layout {
 		was, err := r.decode(v.ID)
 		if err != nil {
 			return err
 		}
 		v.Spans, v.Layout = was.Spans, was.Layout
+		if wrong {
+			v.Layout++ // a group that did not know the volume may have accepted the wrong spans
+		}
+	}
+	if r.refutesSize(v) {
+		v.SizeBytes = r.SizeBytes
 	}
 	if r.Settings > v.Settings || v.State == Creating {
 		v.SizeBytes, v.ReadOnly, v.Settings = r.SizeBytes, r.ReadOnly, max(r.Settings, v.Settings)

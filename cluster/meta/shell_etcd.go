@@ -191,7 +191,7 @@ func fromRange(key string, r *clientv3.GetResponse) KV {
 
 func fromEtcd(key, value []byte, created, modified, lease int64) KV {
 	return KV{Key: string(key), Value: value, Created: Revision(created), Modified: Revision(modified),
-		Lease: LeaseID(lease)}
+		Lease: LeaseID(lease)}.Verified()
 }
 
 // List implements Store. It reads pages of one revision, and starts again if that revision is
@@ -336,7 +336,7 @@ func etcdOps(ops []Op) []clientv3.Op {
 	for i, op := range ops {
 		switch op.kind {
 		case opPut:
-			out[i] = clientv3.OpPut(op.key, string(op.value), clientv3.WithLease(clientv3.LeaseID(op.lease)))
+			out[i] = clientv3.OpPut(op.key, string(op.stored()), clientv3.WithLease(clientv3.LeaseID(op.lease)))
 		case opDelete:
 			out[i] = clientv3.OpDelete(op.key)
 		case opRead:

@@ -49,6 +49,8 @@ type KV struct {
 	Created, Modified Revision
 	// Lease is the lease whose end deletes the key, or 0.
 	Lease LeaseID
+
+	sum integrity
 }
 
 // Exists reports whether the key existed.
@@ -160,6 +162,7 @@ func Unchanged(kv KV) Cond { return Cond{kind: condModified, key: kv.Key, revisi
 
 // ValueIs holds when the key exists with exactly this value. After the store was restored from a
 // backup, only a value that contains a nonce proves that the key is still the one written before.
+// It compares the stored bytes, so it suits only values without a checksum: plain or leased ones.
 func ValueIs(key string, value []byte) Cond { return Cond{kind: condValue, key: key, value: value} }
 
 type opKind uint8
@@ -213,6 +216,9 @@ func (t *Txn) check() error {
 			if op.key == "" || len(op.value) > MaxValueBytes {
 				return block.Errorf(block.Invalid, "a transaction with an empty key, or a value of %d bytes for %q",
 					len(op.value), op.key)
+			}
+			if string(op.value) == damagedValue {
+				return errDamaged(op.key)
 			}
 			if op.kind != opRead {
 				if changed[op.key] {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
+	"strings"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/feature"
@@ -419,6 +420,9 @@ func decode(kv KV, into any, at *int) error { return decodeUpTo(Format, kv, into
 
 // decodeUpTo is like decode, but accepts format versions up to format, which may be higher than Format.
 func decodeUpTo(format int, kv KV, into any, at *int) error {
+	if string(kv.Value) == damagedValue {
+		return errDamaged(kv.Key)
+	}
 	if len(kv.Value) > MaxValueBytes {
 		return block.Errorf(block.Corrupt, "key %q: a value of %d bytes", kv.Key, len(kv.Value))
 	}
@@ -466,6 +470,8 @@ func DecodeVolume(kv KV) (v VolumeMeta, err error) {
 	switch {
 	case v.ID.IsZero():
 		return bad("a volume without an id")
+	case strings.HasPrefix(kv.Key, VolumesPrefix) && kv.Key != VolumeKey(v.ID):
+		return bad("a volume with another id")
 	case v.SizeBytes <= 0 || v.SizeBytes > MaxVolumeBytes || v.WantBytes < 0 || v.WantBytes > MaxVolumeBytes:
 		return bad("a volume of an impossible size")
 	case v.TierAfter < TierNever || v.TierAfter > MaxTierAfter:
@@ -519,6 +525,9 @@ func DecodeGroup(kv KV) (g GroupMeta, err error) {
 	}
 	if g.ID == 0 || len(g.Replicas) == 0 || len(g.Replicas) > 4*MaxReplicas {
 		return bad("a group without an id, or with an impossible number of replicas")
+	}
+	if strings.HasPrefix(kv.Key, GroupsPrefix) && kv.Key != GroupKey(g.ID) {
+		return bad("a group with another id")
 	}
 	seen := map[block.ReplicaID]bool{}
 	for _, r := range g.Replicas {

@@ -13,12 +13,12 @@ import (
 // catalogFollower follows the volumes in etcd and compares them with the records of the
 // groups that this node leads. If a restored etcd lacks a volume or has an older version of it,
 // this type corrects etcd from those records (S8). If etcd brings back a volume that a
-// group knows as deleted, the volume is deleted again. No other differences can occur, because a
-// group learns of a volume only after etcd has it.
+// group knows as deleted, the volume is deleted again. A group learns of a volume only after
+// etcd has it, so any other difference is damage (D3).
 type catalogFollower struct {
 	node       *Node
 	watchCache *meta.WatchCache
-	known      map[block.VolumeID]meta.VolumeMeta // the mirrored volumes, with Spans cleared
+	known      map[block.VolumeID]mirroredVolume
 	// policies holds the volumes whose policy is not the default.
 	policies map[block.VolumeID]volumePolicy
 	// trash holds the volumes that are in the trash or being deleted.
@@ -30,6 +30,12 @@ type catalogFollower struct {
 	logged map[block.VolumeID]string // the last problem that was logged for each volume
 }
 
+// mirroredVolume is a volume whose Spans are replaced by their digest.
+type mirroredVolume struct {
+	meta.VolumeMeta
+	spans uint64
+}
+
 const (
 	// sweepTicks is how many upkeep ticks it takes to check all groups that this node leads.
 	sweepTicks = 10
@@ -38,7 +44,7 @@ const (
 )
 
 func newCatalog(n *Node) *catalogFollower {
-	return &catalogFollower{node: n, known: make(map[block.VolumeID]meta.VolumeMeta),
+	return &catalogFollower{node: n, known: make(map[block.VolumeID]mirroredVolume),
 		policies: make(map[block.VolumeID]volumePolicy),
 		trash:    make(map[block.VolumeID]bool), busy: make(map[block.VolumeID]bool),
 		logged: make(map[block.VolumeID]string)}
@@ -108,10 +114,13 @@ func (c *catalogFollower) changed(kv meta.KV) {
 	case !kv.Exists():
 		delete(c.known, id)
 	case err == nil:
+		spans := v.LayoutSum()
 		v.Spans = nil
-		c.known[id] = v
+		c.known[id] = mirroredVolume{v, spans}
 	default:
-		c.known[id] = meta.VolumeMeta{State: meta.Deleting} // undecodable: state Deleting prevents any correction
+		// Undecodable: it is not corrected, keeps all its replicas, and stays on the disks (D1).
+		c.known[id] = mirroredVolume{VolumeMeta: meta.VolumeMeta{State: meta.Deleting, Replicas: meta.MaxReplicas}}
+		c.policies[id] = volumePolicy{coldAfter: NeverCold}
 	}
 }
 
@@ -134,7 +143,7 @@ func (c *catalogFollower) sweep() {
 	for _, rep := range led[from:min(len(led), from+len(led)/sweepTicks+1)] {
 		c.after = rep.key.Group
 		rep.state.EachVolume(func(rec *wire.VolumeRecord) {
-			if r := c.record(rep, rec); !c.agrees(rec.Volume, &r) {
+			if r := c.record(rep, rec); !c.agrees(rep, rec.Volume, &r) {
 				c.reconcile(rep, rec.Volume)
 			}
 		})
@@ -143,6 +152,7 @@ func (c *catalogFollower) sweep() {
 
 func (c *catalogFollower) record(rep *replica, rec *wire.VolumeRecord) meta.VolumeRecord {
 	return meta.VolumeRecord{
+		Group:      rep.key.Group,
 		Epoch:      rec.Epoch,
 		Nonce:      rec.Nonce,
 		Generation: rec.Generation,
@@ -155,12 +165,16 @@ func (c *catalogFollower) record(rep *replica, rec *wire.VolumeRecord) meta.Volu
 	}
 }
 
-func (c *catalogFollower) agrees(id block.VolumeID, r *meta.VolumeRecord) bool {
+func (c *catalogFollower) agrees(rep *replica, id block.VolumeID, r *meta.VolumeRecord) bool {
 	v, known := c.known[id]
 	if !known {
 		return r.Agrees(nil)
 	}
-	return r.Agrees(&v)
+	if v.Layout == r.Layout && v.State == meta.Ready && v.spans != rep.known(id).spans {
+		whole, _ := meta.DecodeVolume(c.watchCache.Get(meta.VolumeKey(id)))
+		v.Spans = whole.Spans
+	}
+	return r.Agrees(&v.VolumeMeta)
 }
 
 // reconcile corrects a volume in the catalog from the group's record. It first has a majority confirm that this node
@@ -175,7 +189,7 @@ func (c *catalogFollower) reconcile(rep *replica, id block.VolumeID) {
 		rec, has := rep.state.Record(id)
 		r := c.record(rep, &rec)
 		r.Kept = rep.state.Views(id)
-		if !ok || !has || n.stopping || c.agrees(id, &r) {
+		if !ok || !has || n.stopping || c.agrees(rep, id, &r) {
 			delete(c.busy, id)
 			return
 		}

@@ -213,7 +213,7 @@ func (rep *replica) reconciled() bool {
 	agrees := rep.group.Current() && rep.agreed == rep.group.Conf().Index
 	rep.state.EachVolume(func(rec *wire.VolumeRecord) {
 		r := n.catalog.record(rep, rec)
-		agrees = agrees && n.catalog.agrees(rec.Volume, &r)
+		agrees = agrees && n.catalog.agrees(rep, rec.Volume, &r)
 	})
 	return agrees
 }

@@ -71,6 +71,7 @@ type knownValue struct {
 	epoch    block.Epoch
 	settings block.SettingsCounter
 	layout   block.LayoutVersion
+	spans    uint64 // meta.VolumeMeta.LayoutSum
 	policy   volumePolicy
 }
 
@@ -272,7 +273,7 @@ func (rep *replica) known(v block.VolumeID) knownValue {
 	}
 	known = knownValue{epoch: rec.Epoch, settings: rec.Settings}
 	if vm, err := meta.DecodeVolume(meta.KV{Key: meta.VolumeKey(v), Value: rec.VolumeValue}); err == nil {
-		known.layout, known.policy = vm.Layout, policyOf(&vm)
+		known.layout, known.spans, known.policy = vm.Layout, vm.LayoutSum(), policyOf(&vm)
 	}
 	rep.values[v] = known
 	return known

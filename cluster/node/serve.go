@@ -244,6 +244,7 @@ func (n *Node) propose(o *requestOp, m transport.Message) {
 	case p != nil:
 		o.check(p)
 		return
+	case o.refusesLayout():
 	default:
 		n.replicate(o, nil)
 		return

@@ -175,6 +175,8 @@ func (t *Tier) NodeChanged(kv meta.KV) {
 		delete(k.nodes, id)
 	} else if nm, err := meta.DecodeNode(kv); err == nil {
 		k.nodes[id] = nm
+	} else if _, known := k.nodes[id]; !known {
+		k.nodes[id] = meta.NodeMeta{ID: id} // it has not agreed to anything (T5)
 	}
 }
 
