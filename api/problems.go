@@ -92,6 +92,7 @@ const (
 	ProblemEtcdFull            = "etcd_full"
 	ProblemEtcdFilling         = "etcd_filling"
 	ProblemEtcdCorrupt         = "etcd_corrupt"
+	ProblemCatalogDamaged      = "catalog_damaged"
 	ProblemEtcdAlarm           = "etcd_alarm"
 	ProblemEtcdOutdated        = "etcd_outdated"
 	ProblemEtcdSingleEndpoint  = "etcd_single_endpoint"

@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 
@@ -126,6 +127,8 @@ type Server struct {
 	servers    Servers
 	jobs       *job.Runner     // nil before Serve
 	targets    *targets.Server // nil before Serve, and without iSCSI
+
+	damagedRecords atomic.Pointer[[]string] // keys, as of the last scrub of the catalog
 }
 
 // New returns a server that does not serve yet.
@@ -166,7 +169,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	s.jobs, s.targets, s.nbd = s.newJobRunner(), iscsi, nbd
 	s.clients = func() []*api.Problem {
 		return slices.Concat(health.CheckGateway(s.self(nbd(), iscsi.Initiators())), s.stalledReads(),
-			s.described.problems(), s.notifier.Problems())
+			s.described.problems(), s.notifier.Problems(), s.catalogProblems())
 	}
 	if s.notifier != nil {
 		s.notifier.Attach(notify.Source{Store: s.store, Cluster: s.cluster.String(), Status: s.Status})
@@ -183,6 +186,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	running.Go(func() { s.tend(life) })
 	running.Go(func() { (&spaceReclaimer{Server: s}).run(life) })
 	running.Go(func() { s.expireTrash(life) })
+	running.Go(func() { s.scrubCatalog(life) })
 	return func() {
 		end()
 		stopServing()

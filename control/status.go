@@ -58,12 +58,12 @@ func (s *Server) Status(ctx context.Context) (*api.StatusResponse, error) {
 		st.Problems = append(st.Problems, s.expire.problems(ctx, st)...)
 		return st, nil
 	}
-	if block.KindOf(err) != block.Unavailable {
+	if kind := block.KindOf(err); kind != block.Unavailable && kind != block.Corrupt {
 		return nil, err
 	}
 	st = s.statusHere()
 	st.Partial = true
-	st.Problems = append(s.clients(), health.EtcdUnavailable(err))
+	st.Problems = withCause(s.clients(), err)
 	s.usage.addTo(st)
 	st.Problems = s.servers.Problems(st.Problems)
 	st.Problems = append(st.Problems, s.expire.OwnProblems(time.Now())...)

@@ -98,6 +98,8 @@ type UpConfig struct {
 	IndexCache units.Size
 	// IndexJournal is as in NodeConfig.
 	IndexJournal bool
+	// DropDamaged lists keys of the catalog that are deleted at the start, if they are damaged.
+	DropDamaged []string
 	// Wire connects nodes and gateway by TCP over loopback instead of in memory.
 	Wire     bool
 	RDMA     RDMAConfig
@@ -316,6 +318,13 @@ func (s *upServer) startSingle(ctx context.Context) error {
 	if err := s.startEtcd(ctx); err != nil {
 		return err
 	}
+	dropped, err := s.dropDamaged(ctx)
+	if err == nil {
+		err = s.scrubAtStart(ctx)
+	}
+	if err != nil {
+		return err
+	}
 	found, err := meta.InitCluster(ctx, s.store, id)
 	if err != nil {
 		return err
@@ -326,8 +335,11 @@ func (s *upServer) startSingle(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, daemon.StartTime)
 	defer cancel()
-	if err := s.awaitNodes(ctx, "starting", (*storageNode).started); err != nil || !anew {
+	if err := s.awaitNodes(ctx, "starting", (*storageNode).started); err != nil || !anew && !dropped {
 		return err
+	}
+	if !anew {
+		return s.awaitNodes(ctx, "completing the catalog", (*storageNode).reconciled)
 	}
 	s.parts.Log.Warn("the files of the embedded etcd are gone: its catalog is rebuilt from the disks. Volumes that were never attached, the last renames, quotas for patterns, and iSCSI targets with their rules and accounts are gone; until you make them again, --iscsi-auto=false keeps volumes closed to initiators")
 	if err := s.awaitNodes(ctx, "rebuilding the catalog", (*storageNode).reconciled); err != nil {
@@ -459,7 +471,8 @@ func (s *upServer) serve(ctx context.Context, volumes []volumeSpec) error {
 		started.Server, started.Address = self.Name(), string(self.Addr)
 	}
 	s.serving.Store(true)
-	if started.Volumes, err = g.api.Volumes(ctx); err != nil && started.Server == "" {
+	started.Volumes, err = g.api.Volumes(ctx)
+	if err != nil && started.Server == "" && block.KindOf(err) != block.Corrupt { // health names a damaged record
 		return err // a member goes on: its etcd may be electing a leader
 	}
 	if started.Server != "" { // the announcement suggests mkfs, and other servers may be using the rest

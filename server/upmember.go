@@ -43,6 +43,9 @@ func (s *upServer) startMember(ctx context.Context) error {
 	s.listeners.page.WaitsFor("etcd has no majority yet")
 	s.listeners.startNotifier(s.gatewayID(), s.cfg.Data, s.parts)
 	defer s.listeners.serveStandIn(s.gatewayID(), "a majority of the servers", clientsMeanwhile, s.member)()
+	if _, err := s.dropDamaged(ctx); err != nil {
+		return err
+	}
 	return s.process.Progress.Waiting(ctx, "waiting for the other servers", s.nodes.all((*storageNode).awaitStarted))
 }
 

@@ -48,6 +48,9 @@ func newUp(c *term.Console) *cobra.Command {
 	replaceAfterFlag(f, &cfg.ReplaceAfter)
 	repairFlags(f, &cfg.Repair)
 	c.ProfileFlag(f)
+	f.StringArrayVar(&cfg.DropDamaged, "drop-damaged", nil,
+		"give up the record with this `KEY` in etcd, if it is damaged; firn health names such keys")
+	term.FlagOnly(cmd, "drop-damaged")
 	f.BoolVar(&cfg.Wire, "wire", false, "connect nodes and gateway by TCP over loopback instead of in memory")
 	f.Var(&cfg.IndexCache, "index-cache", indexCacheHelp)
 	f.BoolVar(&cfg.IndexJournal, "index-journal", cfg.IndexJournal, indexJournalHelp)

@@ -9,7 +9,9 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
+	"slices"
 
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 
@@ -47,6 +49,27 @@ func (e *Server) Copy(ctx context.Context) (Copy, error) {
 		}
 	}
 	return c, nil
+}
+
+func (c Copy) inspect() meta.Findings {
+	var all []meta.KV
+	for _, key := range slices.Sorted(maps.Keys(c.Keys)) {
+		all = append(all, meta.KV{Key: key, Value: c.Keys[key], Modified: 1}.Verified())
+	}
+	return meta.Inspect(all)
+}
+
+// DropDamaged removes the damaged records, and returns their keys. A volume goes with its snapshots, so that its
+// groups report both (S8).
+func (c Copy) DropDamaged() []string {
+	keys := c.inspect().Damaged
+	for _, key := range keys {
+		delete(c.Keys, key)
+		if id, err := meta.ParseSnapshotsKey(key); err == nil {
+			delete(c.Keys, meta.VolumeKey(id))
+		}
+	}
+	return keys
 }
 
 // Save durably replaces the file at path. The file is JSON in gzip, which has a checksum.

@@ -34,6 +34,13 @@ func (c Config) startError(err error) error {
 		err, dir, textfmt.Quote(dir), textfmt.Quote(dir+".damaged"))
 }
 
+// recoverDamage is deferred. It turns a panic over a damaged database into an error.
+func recoverDamage(name string, err *error) {
+	if why := recover(); why != nil {
+		*err = block.Errorf(block.Corrupt, "%s is damaged: %v", name, why)
+	}
+}
+
 // checkDatabase reads etcd's whole database, to find damage before etcd does. Etcd reads the database in its
 // own goroutines, where damage would end the process with a stack trace.
 func checkDatabase(name string) (err error) {
@@ -47,11 +54,7 @@ func checkDatabase(name string) (err error) {
 	// The file is mapped into memory, so reading a missing or unreadable part causes a fault. Turn
 	// that into a panic.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if why := recover(); why != nil {
-			err = block.Errorf(block.Corrupt, "%s is damaged: %v", name, why)
-		}
-	}()
+	defer recoverDamage(name, &err)
 	db, err := bbolt.Open(name, 0o600, &bbolt.Options{ReadOnly: true})
 	if err != nil {
 		return block.Wrap(block.Corrupt, err, "%s is damaged", name)

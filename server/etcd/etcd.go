@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -57,6 +58,8 @@ type Server struct {
 	running sync.WaitGroup
 	// stopPeers closes the peers' port, if there is one.
 	stopPeers func()
+	// doubt is nil until the member has been compared with the others.
+	doubt atomic.Pointer[error]
 }
 
 // Etcd's quota and compaction. A volume is one small key. The only periodic writes are lease
@@ -92,7 +95,8 @@ func Start(cfg Config) (*Server, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, block.Wrap(block.Unavailable, err, "embedded etcd")
 	}
-	if err := checkDatabase(filepath.Join(dir, "member", "snap", "db")); err != nil {
+	database := filepath.Join(dir, "member", "snap", "db")
+	if err := checkDatabase(database); err != nil {
 		return nil, cfg.startError(err)
 	}
 	if why, err := os.ReadFile(cfg.fatalFile()); err == nil {
@@ -110,6 +114,9 @@ func Start(cfg Config) (*Server, error) {
 	}
 	if err := freeUpSpace(disk, dir); err != nil {
 		return nil, block.Wrap(block.Unavailable, err, "embedded etcd")
+	}
+	if err := correctDatabase(database, cfg.Log); err != nil {
+		return nil, cfg.startError(err)
 	}
 	file, err := os.OpenFile(filepath.Join(dir, "etcd.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {

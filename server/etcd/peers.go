@@ -15,6 +15,7 @@ import (
 
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
@@ -90,6 +91,11 @@ func (e *Server) serve(life context.Context, p *Peers) error {
 		serving.Wait()
 	}
 
+	transport, err := rafthttp.NewRoundTripper(s.Cfg.PeerTLSInfo, enroll.DialTime)
+	if err != nil {
+		return err
+	}
+	hashes := &http.Client{Transport: transport}
 	clients, err := address.Duplicate(p.Client)
 	if err != nil {
 		return err
@@ -107,12 +113,12 @@ func (e *Server) serve(life context.Context, p *Peers) error {
 	e.running.Go(func() {
 		select {
 		case <-s.ReadyNotify():
-			e.running.Go(func() { _ = rpc.Serve(clients) })
-			<-life.Done()
+			e.keepComparing(life, hashes, sync.OnceFunc(func() { e.running.Go(func() { _ = rpc.Serve(clients) }) }))
 		case <-life.Done():
-			clients.Close()
 		}
 		rpc.Stop()
+		clients.Close()
+		hashes.CloseIdleConnections()
 	})
 	return nil
 }
@@ -149,7 +155,7 @@ const (
 type Status struct {
 	ID   uint64 `json:"id,string"`
 	Role Role   `json:"role"`
-	// Working means that it has caught up since its start, and knows a leader.
+	// Working means that it has caught up since its start, knows a leader, and is not outvoted.
 	Working  bool  `json:"working"`
 	Revision int64 `json:"revision"`
 }
@@ -175,7 +181,7 @@ func (e *Server) Status() Status {
 	}
 	select {
 	case <-e.ready:
-		st.Working = s.Lead() != 0
+		st.Working = s.Lead() != 0 && e.Doubt() != ErrOutvoted
 	default:
 	}
 	return st

@@ -114,6 +114,11 @@ func (m *Member) keepEtcd(ctx context.Context) error {
 		return broken // other checks report an etcd without a majority
 	}
 	id, url := m.local.status(of).ID, etcd.PeerURL(self.Addr)
+	if odd, err := m.outvoted(ctx, of); err != nil {
+		return err
+	} else if odd {
+		id, broken = 0, etcd.ErrOutvoted
+	}
 	if i := slices.IndexFunc(peers, func(p meta.EtcdPeer) bool { return p.ID == id }); i >= 0 {
 		if peers[i].URL != url && !peers[i].Learner {
 			if err := m.store.MovePeer(ctx, id, url); err != nil {
@@ -227,7 +232,8 @@ func (m *Member) keepCopy() func(context.Context) error {
 	var last enroll.Roster
 	return func(ctx context.Context) error {
 		r := m.state().Roster
-		if !m.local.status(r.Etcd).Working || !r.Newer(last) && time.Since(m.copied()).Abs() < copyEvery {
+		if !m.local.status(r.Etcd).Working || !m.local.trusted(r.Etcd) ||
+			!r.Newer(last) && time.Since(m.copied()).Abs() < copyEvery {
 			return nil
 		}
 		c, err := m.copyEtcd(ctx)

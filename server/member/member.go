@@ -196,6 +196,7 @@ func (m *Member) activate(listeners []net.Listener) error {
 	m.repeat("greet the other servers", func(ctx context.Context) error { m.greetAll(ctx); return nil })
 	m.repeat("store its state and renew its certificate", keepFiles)
 	m.repeat("run its member of etcd", m.keepEtcd)
+	m.repeat("trust its member of etcd", m.doubtEtcd)
 	m.repeat("list its clients in etcd", m.keepClients())
 	m.repeat("copy etcd", m.keepCopy())
 	m.repeat("choose the voters of etcd", m.lead)

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"firn.io/firn/api"
@@ -154,10 +155,13 @@ func (m *Member) lastEtcd(ctx context.Context, all []serverView) (c etcd.Copy, w
 			return c, "", block.Errorf(block.Busy, "%s has a newer state of etcd: run `firn rescue` there", s)
 		}
 	}
+	if keys := c.DropDamaged(); len(keys) > 0 { // without a majority, --drop-damaged cannot
+		warning = strings.TrimPrefix(fmt.Sprintf("%s; the damaged records %q are given up", warning, keys), "; ")
+	}
 	for _, s := range all { // they may have moved, or joined since
 		for i, id := range s.NodeIDs() {
 			key := meta.NodeKey(id)
-			n, _ := meta.DecodeNode(meta.KV{Key: key, Value: c.Keys[key], Modified: 1}) // or the node completes it
+			n, _ := meta.DecodeNode(meta.KV{Key: key, Value: c.Keys[key], Modified: 1}.Verified()) // or the node completes it
 			n.ID, n.Addr, n.Zone = id, s.NodeAddr(i), s.Name()
 			c.Keys[key] = meta.EncodeNode(n)
 		}
