@@ -86,7 +86,7 @@ func (r *capacityView) admits(v meta.VolumeMeta, what string, cost cluster.Cost)
 	need := map[meta.ReplicaLocation]int64{}
 	for _, g := range r.groups {
 		for _, m := range g.Replicas {
-			if !m.Dead() {
+			if !m.Dead() && (g.Members() == 1 || !health.Suspended(r.disk(m.Node, m.Disk))) {
 				need[meta.ReplicaLocation{Node: m.Node, Disk: m.Disk}] += cost.Added[g.ID]
 			}
 		}

@@ -149,7 +149,8 @@ func (l *leaderTerm) gone(r meta.ReplicaMeta) bool {
 // hopeless reports whether a replica that is not a member yet should be created elsewhere. Such a replica has
 // no data worth waiting for.
 func (l *leaderTerm) hopeless(r meta.ReplicaMeta) bool {
-	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter)
+	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter) || slices.ContainsFunc(l.view.nodes[r.Node].Disks,
+		func(d meta.DiskMeta) bool { return d.ID == r.Disk && d.Suspended })
 }
 
 // misplaced reports whether a joining replica should be given up because its disk is being drained. It would have

@@ -147,7 +147,7 @@ func (w *catalogView) disks(members, most int, liveOnly bool) []placement.Disk {
 			continue
 		}
 		for _, d := range n.Disks {
-			if !d.Failed && !d.Absent && !w.drains.Has(id, d.ID) {
+			if !d.Failed && !d.Absent && !(liveOnly && d.Suspended) && !w.drains.Has(id, d.ID) {
 				out = append(out, placement.Disk{Node: id, Zone: n.Zone, Disk: d.ID, CapacityBytes: d.CapacityBytes,
 					Replicas: held[d.ID], FreeSpace: max(most-taken[d.ID], 0)})
 			}
@@ -176,7 +176,7 @@ func (w *catalogView) candidates(replicas int, degraded bool) (out []placement.G
 	for id, n := range w.nodes {
 		for _, d := range n.Disks {
 			capacity[d.ID] = d.CapacityBytes
-			healthy[d.ID] = w.live[id] && !d.Failed && !d.Absent
+			healthy[d.ID] = w.live[id] && !d.Failed && !d.Absent && !d.Suspended
 		}
 	}
 	var coming []placement.Group

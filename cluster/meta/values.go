@@ -329,6 +329,8 @@ type DiskMeta struct {
 	Failed bool `json:"failed,omitempty"`
 	// Absent: the disk was known before, but the node started without it, or the disk hangs now.
 	Absent bool `json:"absent,omitempty"`
+	// Suspended means that other programs have filled its file system. It gets no new replicas (S7).
+	Suspended bool `json:"suspended,omitempty"`
 }
 
 // NodeMeta is one storage node, as of its last registration.

@@ -82,9 +82,14 @@ type disk struct {
 	promised  bool  // the operator has configured the capacity
 	free      int64 // bytes free in its file system at the last check
 	keeps     bool  // its file system may retain overwritten data (copy-on-write)
-	hang      hangDetector
-	latency   diskLatency
-	births    []newReplicaState
+	// fullSize is what the log may fill while no other program takes its room; 0 for a raw device. spare is what it
+	// leaves free if no capacity is configured.
+	fullSize, spare int64
+	suspension      suspension
+
+	hang    hangDetector
+	latency diskLatency
+	births  []newReplicaState
 	// quarantine lists replicas that must never open again.
 	quarantine    quarantineList
 	blockRepairer *maintenance.BlockRepairer
@@ -242,13 +247,15 @@ func (d *disk) measure() error {
 		d.logger().Warn("the disk may hold more than its file system has room for, so it may fill up before anything warns of it",
 			"bytes", d.cfg.CapacityBytes, "room", held+free)
 	}
-	if d.cfg.CapacityBytes == 0 {
-		spare := min(spareBytes, sp.TotalBytes*sparePercent/100)
-		held += max(0, free-spare) / int64(max(1, d.cfg.Sharing))
-		// Existing data must stay readable even if other users have filled the rest of the file system.
-		d.cfg.CapacityBytes = max(held, min(sp.TotalBytes, seglog.MinBytes(d.sb)))
+	if d.promised {
+		return d.rememberRoom(held+free, min(d.cfg.CapacityBytes, sp.TotalBytes))
 	}
-	return nil
+	sharing := int64(max(1, d.cfg.Sharing))
+	d.spare = min(spareBytes, sp.TotalBytes*sparePercent/100)
+	held += max(0, free-d.spare) / sharing
+	// Existing data must stay readable even if other users have filled the rest of the file system.
+	d.cfg.CapacityBytes = max(held, min(sp.TotalBytes, seglog.MinBytes(d.sb)))
+	return d.rememberRoom(held, (sp.TotalBytes-d.spare)/sharing)
 }
 
 // start starts the disk's log, and opens the replicas that were open before the restart.
@@ -481,7 +488,7 @@ func (d *disk) freeSpace() int64 {
 	if sp.Refused { // other users of the file system have taken the space
 		size = min(size, sp.FileBytes)
 	}
-	return size - reserveSegments*d.sb.SegmentBytes
+	return max(0, size-reserveSegments*d.sb.SegmentBytes)
 }
 
 // taken returns how many of the bytes of disk.freeSpace are in use (S7). A segment that holds Raft

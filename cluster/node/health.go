@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 
 	"firn.io/firn/cluster/wire"
@@ -92,6 +93,9 @@ func (d *disk) health() wire.DiskHealth {
 	case d.hang.out:
 		h.State, h.Reason = wire.DiskFailed,
 			fmt.Sprintf("it hangs: a write has not returned for more than %v. Until it does, its replicas get no new data; after a minute they are recreated on other disks", hangAfter)
+	case d.suspension.on:
+		h.State, h.Reason = wire.DiskFull, wire.Suspended+d.cfg.Dir
+		return h
 	case d.reserve.Short() && d.device.fs != nil:
 		h.State, h.Reason = wire.DiskFull,
 			"full: the index waits for room: writes are refused, reads go on. Drain the disk, or grow "+d.location()
@@ -101,6 +105,10 @@ func (d *disk) health() wire.DiskHealth {
 	case d.log.Roomless():
 		h.State, h.Reason = wire.DiskFull,
 			fmt.Sprintf("the file system of %s has no room even for overwriting files: writes wait. Make room where it gets its space from (thin provisioning, copy on write)", d.cfg.Dir)
+	case (full || fill >= keepPercent) && (h.FreeBytes == 0 || d.deprived()):
+		h.State, h.Reason = wire.DiskFull,
+			"full: its file system has no room left: writes are refused, reads go on. Make room in "+d.cfg.Dir
+		return h
 	case full || fill >= keepPercent:
 		h.State, h.Reason = wire.DiskFull, marks
 	case d.log.Stalled(refuseAfter): // shorter waits are normal while overwrites outrun collection
@@ -112,10 +120,7 @@ func (d *disk) health() wire.DiskHealth {
 	}
 	if sp.Refused {
 		h.State = max(h.State, wire.DiskSlow)
-		if h.Reason != "" {
-			h.Reason += "; "
-		}
-		h.Reason += "its file system has no room for another segment of the log"
+		h.Reason = cmp.Or(h.Reason, "short of room") + "; its file system has no room for another segment of the log"
 	}
 	d.notifyLess(&h)
 	if h.State == wire.DiskOK && h.Reason == "" && d.keeps {

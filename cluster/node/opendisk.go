@@ -281,6 +281,8 @@ func (d *disk) watch(now clock.Instant) {
 		case err == nil && (moved || sb.Disk != d.id):
 			d.fail(block.Errorf(block.Unavailable,
 				"its folder %s was replaced while it was in use: start the node again to use the new one; nothing of this disk was written there", dir))
+		case !n.stopping:
+			d.regrow()
 		}
 	})
 }
@@ -304,7 +306,7 @@ func (d *disk) freeUpSpace() {
 	if short := d.reserve.Short(); short != d.short {
 		d.short = short
 		if short {
-			d.logger().Error("the file system is full, and writes are refused: make room; reads go on")
+			d.logger().Error("the file system is full, and writes are refused unless other replicas take them: make room")
 		} else {
 			d.logger().Info("the file system has room again")
 		}
@@ -323,7 +325,7 @@ func EraseDisk(fs vfs.FS, dir string) error {
 		return err
 	}
 	defer lock.Close()
-	return seglog.Erase(fs, dir, indexDir, agesName, quarantineName, rescueName, scrubName)
+	return seglog.Erase(fs, dir, indexDir, agesName, quarantineName, rescueName, roomName, scrubName)
 }
 
 // CheckNewDisk returns an error unless dir is missing, or can become a new disk.

@@ -79,7 +79,8 @@ func (r *nodeRegistration) stands(kv meta.KV) {
 // registered reports whether nm has the current state of the disk.
 func (d *disk) registered(nm meta.NodeMeta) bool {
 	return slices.ContainsFunc(nm.Disks, func(dm meta.DiskMeta) bool {
-		return dm.ID == d.id && dm.Absent == d.hang.out && (dm.Failed || d.failed == nil)
+		return dm.ID == d.id && dm.Absent == d.hang.out && dm.Suspended == d.suspension.on &&
+			(dm.Failed || d.failed == nil)
 	})
 }
 
@@ -105,7 +106,8 @@ func (r *nodeRegistration) update() {
 			continue // the catalog keeps its last entry for the disk
 		}
 		reg.Node.Disks = append(reg.Node.Disks,
-			meta.DiskMeta{ID: d.id, CapacityBytes: d.size(), Failed: d.failed != nil, Absent: d.hang.out})
+			meta.DiskMeta{ID: d.id, CapacityBytes: d.size(), Failed: d.failed != nil, Absent: d.hang.out,
+				Suspended: d.suspension.on})
 	}
 	reg.HighestGroup = n.highestGroup()
 	lease := r.lease

@@ -29,9 +29,10 @@ type replica struct {
 	key   seglog.ReplicaKey
 	state *index.Replica
 
-	opening bool
-	group   *raftgroup.Group // nil until open
-	halted  error            // why it could not be opened
+	opening   bool
+	suspended bool             // closed until its disk resumes
+	group     *raftgroup.Group // nil until open
+	halted    error            // why it could not be opened
 
 	waiting tokenWaiters
 	waking  bool
@@ -117,6 +118,9 @@ func (rep *replica) Open() {
 	n := rep.node
 	if rep.opening || rep.group != nil || rep.halted != nil || rep.disk.failed != nil || n.stopping ||
 		n.replicas[rep.key.Group] != rep {
+		return
+	}
+	if rep.suspended = rep.mustSuspend(); rep.suspended {
 		return
 	}
 	if _, mixed := rep.state.Installing(); mixed || n.receiver.Fills(rep.key.Group) {

@@ -59,7 +59,9 @@ type diskSpace struct {
 	size, taken int64 // bytes
 	// lasting is how many bytes would still be taken if the log were as short as possible.
 	lasting int64
-	at      clock.Instant
+	// starved: see disk.starved. out means that the disk takes no part in replicated groups.
+	starved, out bool
+	at           clock.Instant
 }
 
 // spaceGuard decides whether there is room for a write before it is proposed (S7), from the reports of
@@ -104,9 +106,13 @@ func (s *spaceGuard) tick() {
 	var own []diskSpace
 	for _, d := range n.disks {
 		if d.failed == nil {
-			ds := diskSpace{disk: d.id, size: d.freeSpace(), taken: d.taken(), lasting: d.lasting()}
+			ds := diskSpace{disk: d.id, size: d.freeSpace(), taken: d.taken(), lasting: d.lasting(),
+				starved: d.starved()}
 			s.reported(ds)
-			own = append(own, ds)
+			own = append(own, d.reportSpace(ds))
+			if d.suspension.on {
+				d.followSuspension()
+			}
 		}
 	}
 	if len(own) == 0 {
@@ -142,13 +148,14 @@ func (s *spaceGuard) receive(header []byte) {
 func (s *spaceGuard) reported(d diskSpace) {
 	d.at = s.node.loop.Now()
 	relieved := d.lasting < s.known[d.disk].lasting && s.node.tier.Relieves(d.at)
+	_, followed := s.recent(d.disk, d.at)
 	s.known[d.disk] = d
 	for _, own := range s.node.disks {
 		delete(own.writes.since, d.disk)
 	}
 	for _, percent := range [...]int64{keepPercent, refusePercent} {
 		m := watermark{d.disk, percent}
-		if relieved || d.taken*100 < d.size*percent {
+		if relieved || !followed || d.taken*100 < d.size*percent {
 			delete(s.fullFrom, m)
 		}
 		if _, ok := s.fullFrom[m]; !ok && d.taken*100 >= d.size*percent {
@@ -157,12 +164,18 @@ func (s *spaceGuard) reported(d diskSpace) {
 	}
 }
 
+// recent returns the report of a disk, unless it is stale or the disk is out of its groups.
+func (s *spaceGuard) recent(d block.DiskID, now clock.Instant) (diskSpace, bool) {
+	k, ok := s.known[d]
+	return k, ok && !k.out && now.Sub(k.at) < spaceStale
+}
+
 // fillOf returns how full a disk of rep's group is, in percent of its room, including writes in
 // flight.
 func (s *spaceGuard) fillOf(rep *replica, d block.DiskID) float64 {
-	k, ok := s.known[d]
+	k, ok := s.recent(d, rep.disk.loop.Now())
 	switch {
-	case !ok || rep.disk.loop.Now().Sub(k.at) >= spaceStale:
+	case !ok:
 		return 0
 	case k.size <= 0:
 		return 100
@@ -184,8 +197,8 @@ func (s *spaceGuard) fill(rep *replica) float64 {
 // cold.
 func (s *spaceGuard) wantsTier(rep *replica) bool {
 	return slices.ContainsFunc(s.node.tasks.disksOf(rep), func(d block.DiskID) bool {
-		k, ok := s.known[d]
-		return ok && s.node.loop.Now().Sub(k.at) < spaceStale && k.lasting*100 >= k.size*tierPercent
+		k, ok := s.recent(d, s.node.loop.Now())
+		return ok && k.lasting*100 >= k.size*tierPercent
 	})
 }
 
@@ -209,12 +222,25 @@ func (s *spaceGuard) refusal(rep *replica, percent int64) wire.Status {
 				patience = cold.ReclaimLasts // by then, the data on the disk are old enough to become cold
 			}
 		}
-		if from, ok := s.fullFrom[watermark{d, percent}]; ok && now.Sub(from) >= patience {
+		if from, ok := s.fullFrom[watermark{d, percent}]; ok && now.Sub(from) >= patience &&
+			!(s.known[d].starved && s.fewStarve(rep)) {
 			return wire.StatusNoSpace
 		}
 		st = wire.StatusBusy
 	}
 	return st
+}
+
+// fewStarve reports whether most disks of rep's group neither starve nor are out. The others are suspended once
+// that majority is up.
+func (s *spaceGuard) fewStarve(rep *replica) bool {
+	disks, starved := s.node.tasks.disksOf(rep), 0
+	for _, d := range disks {
+		if k := s.known[d]; k.starved || k.out {
+			starved++
+		}
+	}
+	return 2*starved < len(disks)
 }
 
 // admit proposes a write if there is room for it. Otherwise it refuses the write.
@@ -320,11 +346,16 @@ func (d *disk) wrote(disks []block.DiskID, bytes int) {
 }
 
 // The header of TypeSpace has a version, the number of disks (16 bits), and for each disk its id,
-// size, taken bytes and lasting bytes. Numbers are little-endian.
+// size, taken bytes and lasting bytes. Numbers are little-endian. Lasting bytes are whole blocks, and their lowest
+// bits carry flags, which older builds take for a few bytes more.
 const (
 	spaceVersion = 2
 	spaceHead    = 3
 	spaceDisk    = 16 + 8 + 8 + 8
+
+	spaceStarved, spaceOut = 1, 2
+	// outBytes is the reported size of a disk that is out, so that older builds find it empty.
+	outBytes = 1 << 50
 )
 
 func appendSpace(dst []byte, disks []diskSpace) []byte {
@@ -335,6 +366,12 @@ func appendSpace(dst []byte, disks []diskSpace) []byte {
 		dst = append(dst, d.disk[:]...)
 		dst = binary.LittleEndian.AppendUint64(dst, uint64(d.size))
 		dst = binary.LittleEndian.AppendUint64(dst, uint64(d.taken))
+		if d.starved {
+			d.lasting |= spaceStarved
+		}
+		if d.out {
+			d.lasting |= spaceOut
+		}
 		dst = binary.LittleEndian.AppendUint64(dst, uint64(d.lasting))
 	}
 	return dst
@@ -356,6 +393,8 @@ func decodeSpace(p []byte) ([]diskSpace, error) {
 		d.size = int64(binary.LittleEndian.Uint64(p[16:]))
 		d.taken = int64(binary.LittleEndian.Uint64(p[24:]))
 		d.lasting = int64(binary.LittleEndian.Uint64(p[32:]))
+		d.starved, d.out = d.lasting&spaceStarved != 0, d.lasting&spaceOut != 0
+		d.lasting &^= spaceStarved | spaceOut
 		if d.size < 0 || d.taken < 0 || d.lasting < 0 {
 			return nil, block.Errorf(block.Invalid, "space report of a disk of %d bytes, %d of them taken", d.size,
 				d.taken)

@@ -18,6 +18,7 @@ func TestSpaceReport(t *testing.T) {
 		{},
 		{{disk: block.DiskID{1}, size: 1 << 40, taken: 5, lasting: 4}},
 		{{disk: block.DiskID{1}, size: 7, taken: 7}, {disk: block.DiskID{2}}},
+		{{disk: block.DiskID{1}, lasting: 4096, starved: true}, {disk: block.DiskID{2}, out: true}},
 	} {
 		p := appendSpace(nil, disks)
 		got, err := decodeSpace(p)

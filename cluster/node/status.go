@@ -177,7 +177,7 @@ func (n *Node) Status() Status {
 }
 
 // Ready reports whether the node is registered, holds its lease, and has opened every replica on its
-// usable disks. It ignores replicas that are being filled or have halted (Status shows both). It also
+// usable disks. It ignores replicas that are being filled, are suspended or have halted. It also
 // ignores replicas that were never open and whose order was lost when etcd was restored.
 func (n *Node) Ready() bool { return n.Unready() == nil }
 
@@ -200,7 +200,7 @@ func (n *Node) Unready() error {
 	opening := 0
 	for _, rep := range n.replicas {
 		if rep.group == nil && rep.halted == nil && rep.disk.failed == nil && !n.receiver.Fills(rep.key.Group) &&
-			!n.tasks.forgotten(rep, n.tasks.groups[rep.key.Group]) {
+			!rep.suspended && !n.tasks.forgotten(rep, n.tasks.groups[rep.key.Group]) {
 			opening++
 		}
 	}

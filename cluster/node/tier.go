@@ -85,7 +85,7 @@ func (h tierHost) LacksSpace(v block.VolumeID) string {
 		return why
 	}
 	for _, d := range h.node.disks {
-		if !d.usable() {
+		if !d.usable() || d.suspension.on {
 			continue
 		}
 		need := int64(0)
@@ -108,8 +108,12 @@ func (h tierHost) Filling() (out []cold.Disk) {
 		}
 		if health := d.health(); health.FreeBytes > 0 && health.LiveBytes >= health.FreeBytes/100*collectPercent {
 			one := cold.Disk{ID: d.id}
+			// Nothing is deleted for a disk that other programs fill, if its groups can do without it (O1).
+			spared := d.suspension.on || d.deprived() && d.dispensable()
 			for _, rep := range d.replicas() {
-				one.Replicas = append(one.Replicas, rep)
+				if !spared || !rep.replicated() {
+					one.Replicas = append(one.Replicas, rep)
+				}
 			}
 			out = append(out, one)
 		}

@@ -62,7 +62,7 @@ func (l *Log) idleWork() {
 		}
 	}
 	switch {
-	case ready < spareFiles && possible > ready:
+	case (ready < spareFiles || l.space.refused) && possible > ready:
 		l.makeSpare()
 	case ready > surplusFree+used/4 && l.giveBack():
 	case zero != nil && !l.opt.Zeroed:

@@ -45,6 +45,9 @@ func (s DiskState) String() string {
 // KeepsOverwritten is the Reason of a healthy disk on a file system that copies on write.
 const KeepsOverwritten = "btrfs copies on write there, and keeps what is overwritten: its file system fills up beyond what Firn counts"
 
+// Suspended, followed by the folder, is the Reason of a full disk whose groups go on without it (S7).
+const Suspended = "suspended: other programs have filled the file system of "
+
 // DiskHealth is the health of one disk of a node. Sizes are in bytes.
 type DiskHealth struct {
 	Disk  block.DiskID

@@ -109,6 +109,9 @@ func reachRemedy(why error) string {
 	return "if this lasts, check the node's log and the network between it and this gateway"
 }
 
+// Suspended reports whether the groups of a disk go on without it, because its file system is full.
+func Suspended(d *api.Disk) bool { return strings.HasPrefix(d.GetReason(), wire.Suspended) }
+
 // MoreSpace lists the ways to give a disk more space.
 const MoreSpace = "--disk DIR=SIZE of `firn node`, --capacity of `firn up`, a larger file system or raw device"
 
@@ -138,6 +141,12 @@ func healthProblems(n *api.Node, h *wire.NodeHealth) (out []*api.Problem) {
 					"disk %s of node %d: %s", d.Id, n.Id, d.Reason)
 			}
 		case wire.DiskFull.String():
+			if Suspended(d) {
+				problem(api.ProblemDiskFull, api.SeverityError,
+					"make room there, and it catches up by itself; or move its replicas with `firn disk drain "+d.Id+"`. Until then its volumes have one copy less, and those without another may refuse writes",
+					"disk %s of node %d at %s is %s", d.Id, n.Id, n.Addr, d.Reason)
+				continue
+			}
 			problem(api.ProblemDiskFull, api.SeverityError,
 				less+", or give it more room ("+MoreSpace+"); writes resume by themselves",
 				"disk %s of node %d is %s", d.Id, n.Id, d.Reason)

@@ -91,9 +91,8 @@ func TestFullDisks(t *testing.T) {
 }
 
 // TestFileSystemFilledByOthers lets another program fill the file system of one node's disk to the
-// last byte. Writes fail with ENOSPC, and reads continue. After a kill, the node starts in the full
-// file system and serves its data. Once the other program's file is gone, writes work again without
-// help.
+// last byte. Writes go on without that disk, and health names it. After a kill, the node starts in the
+// full file system. Once the other program's file is gone, it catches up without help.
 func TestFileSystemFilledByOthers(t *testing.T) {
 	ctx := t.Context()
 	dir := t.TempDir()
@@ -111,15 +110,13 @@ func TestFileSystemFilledByOthers(t *testing.T) {
 	}
 	other := filepath.Join(mount, "somebody-else")
 	hog(t, other)
-	for ; ; written++ {
-		if err := m.write(ctx, written); errors.Is(err, wire.ENOSPC) {
-			break
-		} else if err != nil || written == 1<<10 {
+	for ; written < 400; written++ {
+		if err := m.write(ctx, written); err != nil {
 			t.Fatalf("write of MiB %d: %v", written, err)
 		}
 		hog(t, other) // including space that is freed in the meantime
 	}
-	awaitOutput(t, c.gateway, "status", 0, "file system")
+	awaitOutput(t, c.gateway, "status", 0, "filled the file system of "+disks[0])
 	check := func(when string) {
 		t.Helper()
 		for i := range written {
@@ -131,24 +128,25 @@ func TestFileSystemFilledByOthers(t *testing.T) {
 	check("in a full file system")
 	c.nodes[0].Kill()
 	hog(t, other)
-	begin := time.Now()
 	c.startNode(0)
-	c.awaitCaughtUp(0)
-	process.Measured(t, "%d MiB written until ENOSPC; start in a full file system: %.1f s", written,
-		time.Since(begin).Seconds())
+	awaitOutput(t, c.gateway, "status", 0, "filled the file system of "+disks[0])
+	if err := m.write(ctx, written); err != nil {
+		t.Fatal(err)
+	}
+	written++
+	c.gateway.Command("volume", "create", "later", "4G")
 	c.nodes[1].Kill()
 	check("after a start in a full file system, without another node")
 	c.startNode(1)
 	if err := os.Remove(other); err != nil {
 		t.Fatal(err)
 	}
-	process.Until(t, "room", func() bool {
-		err := m.write(ctx, written)
-		if err != nil && !errors.Is(err, wire.ENOSPC) {
-			t.Fatal(err)
-		}
-		return err == nil
-	})
+	awaitOutput(t, c.gateway, "health", 0, "healthy")
+	c.awaitCaughtUp(0)
+	c.nodes[2].Kill()
+	if err := m.write(ctx, written); err != nil {
+		t.Fatal(err)
+	}
 	written++
 	check("after all")
 }
