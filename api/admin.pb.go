@@ -5069,6 +5069,86 @@ func (x *ListGatewaysResponse) GetGateways() []*Gateway {
 	return nil
 }
 
+type RemoveGatewayRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Gateway       string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveGatewayRequest) Reset() {
+	*x = RemoveGatewayRequest{}
+	mi := &file_admin_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveGatewayRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveGatewayRequest) ProtoMessage() {}
+
+func (x *RemoveGatewayRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveGatewayRequest.ProtoReflect.Descriptor instead.
+func (*RemoveGatewayRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *RemoveGatewayRequest) GetGateway() string {
+	if x != nil {
+		return x.Gateway
+	}
+	return ""
+}
+
+type RemoveGatewayResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveGatewayResponse) Reset() {
+	*x = RemoveGatewayResponse{}
+	mi := &file_admin_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveGatewayResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveGatewayResponse) ProtoMessage() {}
+
+func (x *RemoveGatewayResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveGatewayResponse.ProtoReflect.Descriptor instead.
+func (*RemoveGatewayResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{63}
+}
+
 var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
@@ -5538,7 +5618,10 @@ const file_admin_proto_rawDesc = "" +
 	"\x19held_by_disks_nanoseconds\x18= \x01(\x04R\x16heldByDisksNanoseconds\"\x15\n" +
 	"\x13ListGatewaysRequest\"J\n" +
 	"\x14ListGatewaysResponse\x122\n" +
-	"\bgateways\x18\x01 \x03(\v2\x16.firn.admin.v1.GatewayR\bgateways2\xf4\x0f\n" +
+	"\bgateways\x18\x01 \x03(\v2\x16.firn.admin.v1.GatewayR\bgateways\"0\n" +
+	"\x14RemoveGatewayRequest\x12\x18\n" +
+	"\agateway\x18\x01 \x01(\tR\agateway\"\x17\n" +
+	"\x15RemoveGatewayResponse2\xd0\x10\n" +
 	"\x05Admin\x12I\n" +
 	"\fCreateVolume\x12\".firn.admin.v1.CreateVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12Y\n" +
 	"\vListVolumes\x12!.firn.admin.v1.ListVolumesRequest\x1a\".firn.admin.v1.ListVolumesResponse\"\x03\x90\x02\x01\x12J\n" +
@@ -5562,7 +5645,8 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"RemoveDisk\x12 .firn.admin.v1.RemoveDiskRequest\x1a!.firn.admin.v1.RemoveDiskResponse\x12J\n" +
 	"\x06Status\x12\x1c.firn.admin.v1.StatusRequest\x1a\x1d.firn.admin.v1.StatusResponse\"\x03\x90\x02\x01\x12\\\n" +
-	"\fListGateways\x12\".firn.admin.v1.ListGatewaysRequest\x1a#.firn.admin.v1.ListGatewaysResponse\"\x03\x90\x02\x01\x12J\n" +
+	"\fListGateways\x12\".firn.admin.v1.ListGatewaysRequest\x1a#.firn.admin.v1.ListGatewaysResponse\"\x03\x90\x02\x01\x12Z\n" +
+	"\rRemoveGateway\x12#.firn.admin.v1.RemoveGatewayRequest\x1a$.firn.admin.v1.RemoveGatewayResponse\x12J\n" +
 	"\x06Health\x12\x1c.firn.admin.v1.HealthRequest\x1a\x1d.firn.admin.v1.HealthResponse\"\x03\x90\x02\x01\x12P\n" +
 	"\bActivity\x12\x1e.firn.admin.v1.ActivityRequest\x1a\x1f.firn.admin.v1.ActivityResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\x04Tier\x12\x1a.firn.admin.v1.TierRequest\x1a\x1b.firn.admin.v1.TierResponse\x12A\n" +
@@ -5584,78 +5668,80 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_admin_proto_goTypes = []any{
-	(*ErrorKind)(nil),            // 0: firn.admin.v1.ErrorKind
-	(*Volume)(nil),               // 1: firn.admin.v1.Volume
-	(*VolumeBackup)(nil),         // 2: firn.admin.v1.VolumeBackup
-	(*CreateVolumeRequest)(nil),  // 3: firn.admin.v1.CreateVolumeRequest
-	(*Origin)(nil),               // 4: firn.admin.v1.Origin
-	(*ListVolumesRequest)(nil),   // 5: firn.admin.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),  // 6: firn.admin.v1.ListVolumesResponse
-	(*ShowVolumeRequest)(nil),    // 7: firn.admin.v1.ShowVolumeRequest
-	(*SetVolumeRequest)(nil),     // 8: firn.admin.v1.SetVolumeRequest
-	(*VolumePlan)(nil),           // 9: firn.admin.v1.VolumePlan
-	(*ResizeVolumeRequest)(nil),  // 10: firn.admin.v1.ResizeVolumeRequest
-	(*RenameVolumeRequest)(nil),  // 11: firn.admin.v1.RenameVolumeRequest
-	(*RemoveVolumeRequest)(nil),  // 12: firn.admin.v1.RemoveVolumeRequest
-	(*RemoveVolumeResponse)(nil), // 13: firn.admin.v1.RemoveVolumeResponse
-	(*DetachVolumeRequest)(nil),  // 14: firn.admin.v1.DetachVolumeRequest
-	(*DetachVolumeResponse)(nil), // 15: firn.admin.v1.DetachVolumeResponse
-	(*ReleaseVolumeRequest)(nil), // 16: firn.admin.v1.ReleaseVolumeRequest
-	(*AdmitHostRequest)(nil),     // 17: firn.admin.v1.AdmitHostRequest
-	(*EndSessionRequest)(nil),    // 18: firn.admin.v1.EndSessionRequest
-	(*EndSessionResponse)(nil),   // 19: firn.admin.v1.EndSessionResponse
-	(*Disk)(nil),                 // 20: firn.admin.v1.Disk
-	(*Node)(nil),                 // 21: firn.admin.v1.Node
-	(*DrainRequest)(nil),         // 22: firn.admin.v1.DrainRequest
-	(*DrainResponse)(nil),        // 23: firn.admin.v1.DrainResponse
-	(*RemoveNodeRequest)(nil),    // 24: firn.admin.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),   // 25: firn.admin.v1.RemoveNodeResponse
-	(*RemoveDiskRequest)(nil),    // 26: firn.admin.v1.RemoveDiskRequest
-	(*RemoveDiskResponse)(nil),   // 27: firn.admin.v1.RemoveDiskResponse
-	(*NodeConnection)(nil),       // 28: firn.admin.v1.NodeConnection
-	(*NodeTier)(nil),             // 29: firn.admin.v1.NodeTier
-	(*TierRequest)(nil),          // 30: firn.admin.v1.TierRequest
-	(*TierResponse)(nil),         // 31: firn.admin.v1.TierResponse
-	(*TierCheck)(nil),            // 32: firn.admin.v1.TierCheck
-	(*TierRange)(nil),            // 33: firn.admin.v1.TierRange
-	(*CacheStats)(nil),           // 34: firn.admin.v1.CacheStats
-	(*CacheVolume)(nil),          // 35: firn.admin.v1.CacheVolume
-	(*CacheRequest)(nil),         // 36: firn.admin.v1.CacheRequest
-	(*CacheResponse)(nil),        // 37: firn.admin.v1.CacheResponse
-	(*DropCacheRequest)(nil),     // 38: firn.admin.v1.DropCacheRequest
-	(*DropCacheResponse)(nil),    // 39: firn.admin.v1.DropCacheResponse
-	(*WarmCacheRequest)(nil),     // 40: firn.admin.v1.WarmCacheRequest
-	(*WarmCacheResponse)(nil),    // 41: firn.admin.v1.WarmCacheResponse
-	(*Repair)(nil),               // 42: firn.admin.v1.Repair
-	(*ListNodesRequest)(nil),     // 43: firn.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),    // 44: firn.admin.v1.ListNodesResponse
-	(*StatusRequest)(nil),        // 45: firn.admin.v1.StatusRequest
-	(*StatusResponse)(nil),       // 46: firn.admin.v1.StatusResponse
-	(*EtcdMember)(nil),           // 47: firn.admin.v1.EtcdMember
-	(*FileSystem)(nil),           // 48: firn.admin.v1.FileSystem
-	(*FileServer)(nil),           // 49: firn.admin.v1.FileServer
-	(*Backlog)(nil),              // 50: firn.admin.v1.Backlog
-	(*Gateway)(nil),              // 51: firn.admin.v1.Gateway
-	(*Problem)(nil),              // 52: firn.admin.v1.Problem
-	(*HealthRequest)(nil),        // 53: firn.admin.v1.HealthRequest
-	(*HealthResponse)(nil),       // 54: firn.admin.v1.HealthResponse
-	(*ActivityRequest)(nil),      // 55: firn.admin.v1.ActivityRequest
-	(*ActivityResponse)(nil),     // 56: firn.admin.v1.ActivityResponse
-	(*GatewayActivity)(nil),      // 57: firn.admin.v1.GatewayActivity
-	(*VolumeActivity)(nil),       // 58: firn.admin.v1.VolumeActivity
-	(*Activity)(nil),             // 59: firn.admin.v1.Activity
-	(*ListGatewaysRequest)(nil),  // 60: firn.admin.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil), // 61: firn.admin.v1.ListGatewaysResponse
-	(*Standby)(nil),              // 62: firn.admin.v1.Standby
-	(*BackupPolicy)(nil),         // 63: firn.policy.v1.BackupPolicy
+	(*ErrorKind)(nil),             // 0: firn.admin.v1.ErrorKind
+	(*Volume)(nil),                // 1: firn.admin.v1.Volume
+	(*VolumeBackup)(nil),          // 2: firn.admin.v1.VolumeBackup
+	(*CreateVolumeRequest)(nil),   // 3: firn.admin.v1.CreateVolumeRequest
+	(*Origin)(nil),                // 4: firn.admin.v1.Origin
+	(*ListVolumesRequest)(nil),    // 5: firn.admin.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),   // 6: firn.admin.v1.ListVolumesResponse
+	(*ShowVolumeRequest)(nil),     // 7: firn.admin.v1.ShowVolumeRequest
+	(*SetVolumeRequest)(nil),      // 8: firn.admin.v1.SetVolumeRequest
+	(*VolumePlan)(nil),            // 9: firn.admin.v1.VolumePlan
+	(*ResizeVolumeRequest)(nil),   // 10: firn.admin.v1.ResizeVolumeRequest
+	(*RenameVolumeRequest)(nil),   // 11: firn.admin.v1.RenameVolumeRequest
+	(*RemoveVolumeRequest)(nil),   // 12: firn.admin.v1.RemoveVolumeRequest
+	(*RemoveVolumeResponse)(nil),  // 13: firn.admin.v1.RemoveVolumeResponse
+	(*DetachVolumeRequest)(nil),   // 14: firn.admin.v1.DetachVolumeRequest
+	(*DetachVolumeResponse)(nil),  // 15: firn.admin.v1.DetachVolumeResponse
+	(*ReleaseVolumeRequest)(nil),  // 16: firn.admin.v1.ReleaseVolumeRequest
+	(*AdmitHostRequest)(nil),      // 17: firn.admin.v1.AdmitHostRequest
+	(*EndSessionRequest)(nil),     // 18: firn.admin.v1.EndSessionRequest
+	(*EndSessionResponse)(nil),    // 19: firn.admin.v1.EndSessionResponse
+	(*Disk)(nil),                  // 20: firn.admin.v1.Disk
+	(*Node)(nil),                  // 21: firn.admin.v1.Node
+	(*DrainRequest)(nil),          // 22: firn.admin.v1.DrainRequest
+	(*DrainResponse)(nil),         // 23: firn.admin.v1.DrainResponse
+	(*RemoveNodeRequest)(nil),     // 24: firn.admin.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),    // 25: firn.admin.v1.RemoveNodeResponse
+	(*RemoveDiskRequest)(nil),     // 26: firn.admin.v1.RemoveDiskRequest
+	(*RemoveDiskResponse)(nil),    // 27: firn.admin.v1.RemoveDiskResponse
+	(*NodeConnection)(nil),        // 28: firn.admin.v1.NodeConnection
+	(*NodeTier)(nil),              // 29: firn.admin.v1.NodeTier
+	(*TierRequest)(nil),           // 30: firn.admin.v1.TierRequest
+	(*TierResponse)(nil),          // 31: firn.admin.v1.TierResponse
+	(*TierCheck)(nil),             // 32: firn.admin.v1.TierCheck
+	(*TierRange)(nil),             // 33: firn.admin.v1.TierRange
+	(*CacheStats)(nil),            // 34: firn.admin.v1.CacheStats
+	(*CacheVolume)(nil),           // 35: firn.admin.v1.CacheVolume
+	(*CacheRequest)(nil),          // 36: firn.admin.v1.CacheRequest
+	(*CacheResponse)(nil),         // 37: firn.admin.v1.CacheResponse
+	(*DropCacheRequest)(nil),      // 38: firn.admin.v1.DropCacheRequest
+	(*DropCacheResponse)(nil),     // 39: firn.admin.v1.DropCacheResponse
+	(*WarmCacheRequest)(nil),      // 40: firn.admin.v1.WarmCacheRequest
+	(*WarmCacheResponse)(nil),     // 41: firn.admin.v1.WarmCacheResponse
+	(*Repair)(nil),                // 42: firn.admin.v1.Repair
+	(*ListNodesRequest)(nil),      // 43: firn.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 44: firn.admin.v1.ListNodesResponse
+	(*StatusRequest)(nil),         // 45: firn.admin.v1.StatusRequest
+	(*StatusResponse)(nil),        // 46: firn.admin.v1.StatusResponse
+	(*EtcdMember)(nil),            // 47: firn.admin.v1.EtcdMember
+	(*FileSystem)(nil),            // 48: firn.admin.v1.FileSystem
+	(*FileServer)(nil),            // 49: firn.admin.v1.FileServer
+	(*Backlog)(nil),               // 50: firn.admin.v1.Backlog
+	(*Gateway)(nil),               // 51: firn.admin.v1.Gateway
+	(*Problem)(nil),               // 52: firn.admin.v1.Problem
+	(*HealthRequest)(nil),         // 53: firn.admin.v1.HealthRequest
+	(*HealthResponse)(nil),        // 54: firn.admin.v1.HealthResponse
+	(*ActivityRequest)(nil),       // 55: firn.admin.v1.ActivityRequest
+	(*ActivityResponse)(nil),      // 56: firn.admin.v1.ActivityResponse
+	(*GatewayActivity)(nil),       // 57: firn.admin.v1.GatewayActivity
+	(*VolumeActivity)(nil),        // 58: firn.admin.v1.VolumeActivity
+	(*Activity)(nil),              // 59: firn.admin.v1.Activity
+	(*ListGatewaysRequest)(nil),   // 60: firn.admin.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),  // 61: firn.admin.v1.ListGatewaysResponse
+	(*RemoveGatewayRequest)(nil),  // 62: firn.admin.v1.RemoveGatewayRequest
+	(*RemoveGatewayResponse)(nil), // 63: firn.admin.v1.RemoveGatewayResponse
+	(*Standby)(nil),               // 64: firn.admin.v1.Standby
+	(*BackupPolicy)(nil),          // 65: firn.policy.v1.BackupPolicy
 }
 var file_admin_proto_depIdxs = []int32{
-	62, // 0: firn.admin.v1.Volume.standby:type_name -> firn.admin.v1.Standby
-	62, // 1: firn.admin.v1.Volume.standbys:type_name -> firn.admin.v1.Standby
+	64, // 0: firn.admin.v1.Volume.standby:type_name -> firn.admin.v1.Standby
+	64, // 1: firn.admin.v1.Volume.standbys:type_name -> firn.admin.v1.Standby
 	2,  // 2: firn.admin.v1.Volume.backups:type_name -> firn.admin.v1.VolumeBackup
-	63, // 3: firn.admin.v1.Volume.backup_policy:type_name -> firn.policy.v1.BackupPolicy
+	65, // 3: firn.admin.v1.Volume.backup_policy:type_name -> firn.policy.v1.BackupPolicy
 	4,  // 4: firn.admin.v1.CreateVolumeRequest.origin:type_name -> firn.admin.v1.Origin
 	1,  // 5: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
 	1,  // 6: firn.admin.v1.VolumePlan.volume:type_name -> firn.admin.v1.Volume
@@ -5708,42 +5794,44 @@ var file_admin_proto_depIdxs = []int32{
 	26, // 53: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
 	45, // 54: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
 	60, // 55: firn.admin.v1.Admin.ListGateways:input_type -> firn.admin.v1.ListGatewaysRequest
-	53, // 56: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
-	55, // 57: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
-	30, // 58: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
-	30, // 59: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
-	30, // 60: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
-	36, // 61: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
-	38, // 62: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
-	40, // 63: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
-	1,  // 64: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
-	6,  // 65: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
-	1,  // 66: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
-	1,  // 67: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
-	9,  // 68: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
-	1,  // 69: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
-	1,  // 70: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
-	13, // 71: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
-	15, // 72: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
-	19, // 73: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
-	1,  // 74: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
-	1,  // 75: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
-	44, // 76: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
-	23, // 77: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
-	25, // 78: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
-	27, // 79: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
-	46, // 80: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
-	61, // 81: firn.admin.v1.Admin.ListGateways:output_type -> firn.admin.v1.ListGatewaysResponse
-	54, // 82: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
-	56, // 83: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
-	31, // 84: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
-	31, // 85: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
-	31, // 86: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
-	37, // 87: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
-	39, // 88: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
-	41, // 89: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
-	64, // [64:90] is the sub-list for method output_type
-	38, // [38:64] is the sub-list for method input_type
+	62, // 56: firn.admin.v1.Admin.RemoveGateway:input_type -> firn.admin.v1.RemoveGatewayRequest
+	53, // 57: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
+	55, // 58: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
+	30, // 59: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
+	30, // 60: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
+	30, // 61: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
+	36, // 62: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
+	38, // 63: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
+	40, // 64: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
+	1,  // 65: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
+	6,  // 66: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
+	1,  // 67: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
+	1,  // 68: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
+	9,  // 69: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
+	1,  // 70: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
+	1,  // 71: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
+	13, // 72: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
+	15, // 73: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
+	19, // 74: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
+	1,  // 75: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
+	1,  // 76: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
+	44, // 77: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
+	23, // 78: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
+	25, // 79: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
+	27, // 80: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
+	46, // 81: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
+	61, // 82: firn.admin.v1.Admin.ListGateways:output_type -> firn.admin.v1.ListGatewaysResponse
+	63, // 83: firn.admin.v1.Admin.RemoveGateway:output_type -> firn.admin.v1.RemoveGatewayResponse
+	54, // 84: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
+	56, // 85: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
+	31, // 86: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
+	31, // 87: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
+	31, // 88: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
+	37, // 89: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
+	39, // 90: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
+	41, // 91: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
+	65, // [65:92] is the sub-list for method output_type
+	38, // [38:65] is the sub-list for method input_type
 	38, // [38:38] is the sub-list for extension type_name
 	38, // [38:38] is the sub-list for extension extendee
 	0,  // [0:38] is the sub-list for field type_name
@@ -5767,7 +5855,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   62,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

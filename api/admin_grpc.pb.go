@@ -41,6 +41,7 @@ const (
 	Admin_RemoveDisk_FullMethodName    = "/firn.admin.v1.Admin/RemoveDisk"
 	Admin_Status_FullMethodName        = "/firn.admin.v1.Admin/Status"
 	Admin_ListGateways_FullMethodName  = "/firn.admin.v1.Admin/ListGateways"
+	Admin_RemoveGateway_FullMethodName = "/firn.admin.v1.Admin/RemoveGateway"
 	Admin_Health_FullMethodName        = "/firn.admin.v1.Admin/Health"
 	Admin_Activity_FullMethodName      = "/firn.admin.v1.Admin/Activity"
 	Admin_Tier_FullMethodName          = "/firn.admin.v1.Admin/Tier"
@@ -96,6 +97,8 @@ type AdminClient interface {
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// ListGateways returns the gateways that run. It costs far less than Status.
 	ListGateways(ctx context.Context, in *ListGatewaysRequest, opts ...grpc.CallOption) (*ListGatewaysResponse, error)
+	// RemoveGateway forgets a separate gateway, so that health no longer misses it. Kind busy if it is running.
+	RemoveGateway(ctx context.Context, in *RemoveGatewayRequest, opts ...grpc.CallOption) (*RemoveGatewayResponse, error)
 	Health(ctx context.Context, in *HealthRequest, opts ...grpc.CallOption) (*HealthResponse, error)
 	// Activity returns what clients do with the volumes of one gateway or of all gateways.
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
@@ -307,6 +310,16 @@ func (c *adminClient) ListGateways(ctx context.Context, in *ListGatewaysRequest,
 	return out, nil
 }
 
+func (c *adminClient) RemoveGateway(ctx context.Context, in *RemoveGatewayRequest, opts ...grpc.CallOption) (*RemoveGatewayResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveGatewayResponse)
+	err := c.cc.Invoke(ctx, Admin_RemoveGateway_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) Health(ctx context.Context, in *HealthRequest, opts ...grpc.CallOption) (*HealthResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HealthResponse)
@@ -432,6 +445,8 @@ type AdminServer interface {
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	// ListGateways returns the gateways that run. It costs far less than Status.
 	ListGateways(context.Context, *ListGatewaysRequest) (*ListGatewaysResponse, error)
+	// RemoveGateway forgets a separate gateway, so that health no longer misses it. Kind busy if it is running.
+	RemoveGateway(context.Context, *RemoveGatewayRequest) (*RemoveGatewayResponse, error)
 	Health(context.Context, *HealthRequest) (*HealthResponse, error)
 	// Activity returns what clients do with the volumes of one gateway or of all gateways.
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
@@ -516,6 +531,9 @@ func (UnimplementedAdminServer) Status(context.Context, *StatusRequest) (*Status
 }
 func (UnimplementedAdminServer) ListGateways(context.Context, *ListGatewaysRequest) (*ListGatewaysResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListGateways not implemented")
+}
+func (UnimplementedAdminServer) RemoveGateway(context.Context, *RemoveGatewayRequest) (*RemoveGatewayResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveGateway not implemented")
 }
 func (UnimplementedAdminServer) Health(context.Context, *HealthRequest) (*HealthResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Health not implemented")
@@ -886,6 +904,24 @@ func _Admin_ListGateways_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_RemoveGateway_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveGatewayRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RemoveGateway(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RemoveGateway_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RemoveGateway(ctx, req.(*RemoveGatewayRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_Health_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(HealthRequest)
 	if err := dec(in); err != nil {
@@ -1108,6 +1144,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListGateways",
 			Handler:    _Admin_ListGateways_Handler,
+		},
+		{
+			MethodName: "RemoveGateway",
+			Handler:    _Admin_RemoveGateway_Handler,
 		},
 		{
 			MethodName: "Health",

@@ -41,6 +41,7 @@ const (
 	ProblemVolumeTooLarge      = "volume_too_large"
 	ProblemVolumeLost          = "volume_lost"
 	ProblemVolumeSingleReplica = "volume_single_replica"
+	ProblemVolumeLacksReplicas = "volume_lacks_replicas"
 	ProblemVolumeLacksNodes    = "volume_lacks_nodes"
 	ProblemVolumeNearQuota     = "volume_near_quota"
 	ProblemRestoreWaits        = "restore_waits"
@@ -66,6 +67,7 @@ const (
 	ProblemTierStalled  = "tier_stalled"
 
 	// Gateways and their clients.
+	ProblemGatewayDown                  = "gateway_down"
 	ProblemGatewayWithoutLease          = "gateway_without_lease"
 	ProblemGatewayAddressShared         = "gateway_address_shared"
 	ProblemGatewayIgnoresGrants         = "gateway_ignores_grants"

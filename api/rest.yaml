@@ -107,6 +107,7 @@ http:
   - {selector: firn.admin.v1.Admin.Health, get: "/v1/health"}
   - {selector: firn.admin.v1.Admin.Activity, get: "/v1/activity"}
   - {selector: firn.admin.v1.Admin.ListGateways, get: "/v1/gateways"}
+  - {selector: firn.admin.v1.Admin.RemoveGateway, delete: "/v1/gateways/{gateway}"}
   - {selector: firn.admin.v1.Admin.ListNodes, get: "/v1/nodes"}
   - {selector: firn.admin.v1.Admin.RemoveNode, delete: "/v1/nodes/{node}"}
   - {selector: firn.admin.v1.Admin.RemoveDisk, delete: "/v1/disks/{disk}"}

@@ -137,6 +137,10 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	if cold, silent := w.cold.total(groups, slices.Concat(st.Volumes, trash)); silent == 0 {
 		st.ColdBytes = &cold
 	}
+	known, err := meta.ListKnownGateways(ctx, s.store) // first, or one that starts now would seem to be down
+	if err != nil {
+		return nil, err
+	}
 	gateways, err := meta.ListGateways(ctx, s.store) // those with a valid lease
 	if err != nil {
 		return nil, err
@@ -155,7 +159,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 		return nil, err
 	}
 	view := health.Cluster{Now: time.Now(), Gateway: s.id, Gateways: st.Gateways, Scrubs: w.scrubs,
-		Nodes: nodes, Reports: w.reports, Groups: groups, Replicas: w.served,
+		Nodes: nodes, Reports: w.reports, Groups: groups, Replicas: w.served, KnownGateways: known,
 		Tier: w.cold.view(slices.Concat(st.Volumes, trash)), Volumes: st.Volumes, FileSystems: st.FileSystems}
 	if view.Reverts, err = s.lockedByReverts(ctx, st.Volumes); err != nil {
 		return nil, err
@@ -196,4 +200,9 @@ func (a adminAPI) ListGateways(ctx context.Context, _ *api.ListGatewaysRequest) 
 		return nil, err
 	}
 	return &api.ListGatewaysResponse{Gateways: presentGateways(gateways)}, nil
+}
+
+// RemoveGateway implements api.AdminServer.
+func (a adminAPI) RemoveGateway(ctx context.Context, r *api.RemoveGatewayRequest) (*api.RemoveGatewayResponse, error) {
+	return &api.RemoveGatewayResponse{}, meta.RemoveGateway(ctx, a.store, r.Gateway)
 }

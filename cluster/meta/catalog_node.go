@@ -195,7 +195,8 @@ func RegisterGateway(ctx context.Context, s Store, g GatewayMeta, lease LeaseID)
 					g.ID, old.Addr, OwnerTTL)
 			}
 		}
-		r, err := leased(ctx, s, Txn{If: []Cond{Unchanged(kv)}, Then: []Op{Put(kv.Key, encode(g), lease)}})
+		r, err := leased(ctx, s, Txn{If: []Cond{Unchanged(kv)},
+			Then: append(g.remember(), Put(kv.Key, encode(g), lease))})
 		return r.Succeeded, err
 	})
 }

@@ -83,7 +83,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 	volume := cli.Volume(remote)
 	volume.AddCommand(cli.VolumeImport(remote))
 	root.AddCommand(
-		newUp(c), newNode(c, remote), newGateway(c),
+		newUp(c), newNode(c, remote), newGateway(c, remote),
 		volume, cli.Trash(remote), cli.Snapshot(remote), newDisk(remote), cli.ISCSI(remote),
 		cli.Invite(remote), cli.Join(remote), cli.Leave(remote), cli.Server(remote), cli.Rescue(remote),
 		cli.Access(remote), cli.Token(remote), cli.Login(remote), cli.Logout(remote), cli.Console(remote),

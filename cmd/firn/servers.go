@@ -87,7 +87,7 @@ func newUp(c *term.Console) *cobra.Command {
 	return cmd
 }
 
-func newGateway(c *term.Console) *cobra.Command {
+func newGateway(c *term.Console, r *term.Remote) *cobra.Command {
 	cfg := server.DefaultGateway()
 	cmd := &cobra.Command{
 		Use: "gateway --id ID --data DIR --etcd URLS", Short: "Serve the cluster's volumes over NBD and iSCSI",
@@ -106,6 +106,9 @@ func newGateway(c *term.Console) *cobra.Command {
 		cfg.Frontend.SSD.Exact = f.Changed("ssd-size")
 		return cfg.Run(ctx, p)
 	}, func(w io.Writer, s server.Started) { announcement{Started: s, Config: &cfg.Frontend}.describe(w) })
+	rm := cli.GatewayRm(r)
+	r.Flags(rm)
+	cmd.AddCommand(rm)
 	return cmd
 }
 

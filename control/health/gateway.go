@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway/targets"
 )
 
@@ -115,6 +116,19 @@ func gatewayProblems(self string, gateways []*api.Gateway) (out []*api.Problem) 
 				Remedy: "start each with an --api or --advertise of its own that the others can reach"})
 		}
 		at[g.ApiAddr] = g.Id
+	}
+	return out
+}
+
+// stoppedGateways reports the known gateways without a lease, except for this one (self).
+func stoppedGateways(self string, known []meta.GatewayMeta, live []*api.Gateway) (out []*api.Problem) {
+	for _, k := range known {
+		if k.ID != self && !slices.ContainsFunc(live, func(g *api.Gateway) bool { return g.Id == k.ID }) {
+			out = append(out, &api.Problem{Code: api.ProblemGatewayDown, Severity: api.SeverityWarning,
+				What: fmt.Sprintf("gateway %s at %s is down, or does not reach etcd: clients that know no other one may wait",
+					k.ID, k.Addr),
+				Remedy: fmt.Sprintf("start it again; if it is gone for good, forget it with `firn gateway rm %s`", k.ID)})
+		}
 	}
 	return out
 }

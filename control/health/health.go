@@ -20,6 +20,8 @@ type Cluster struct {
 	// Gateway is the id of the gateway that looks. Gateways are those with a lease.
 	Gateway  string
 	Gateways []*api.Gateway
+	// KnownGateways are the separate ones that should run.
+	KnownGateways []meta.GatewayMeta
 
 	Nodes    []*api.Node
 	Reports  []NodeReport
@@ -55,11 +57,12 @@ func Check(c Cluster) []*api.Problem {
 		fitProblem(c.Volumes, c.Nodes),
 		lost,
 		singleCopies(others, c.Nodes),
-		lackingNodes(c.Volumes, c.Nodes),
+		lackingReplicas(c.Volumes, c.Nodes),
 		scrubProblem(c.Scrubs),
 		quotaProblems(c.Volumes),
 		CheckTier(c.Tier, c.Nodes),
 		gatewayProblems(c.Gateway, c.Gateways),
+		stoppedGateways(c.Gateway, c.KnownGateways, c.Gateways),
 		liveRestoreProblems(c.LiveRestores),
 		revertProblems(c.Reverts),
 		scheduleProblems(c.Schedules, c.Now),

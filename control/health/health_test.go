@@ -54,6 +54,8 @@ func TestCodes(t *testing.T) {
 		"backup_in_future": backup(&api.VolumeBackup{State: api.BackupOK, Taken: 2e9}),
 
 		"volume_lacks_nodes":    func(c *Cluster) { c.Volumes[0].Replicas, c.Volumes[0].LeastReplicas = 5, 2 },
+		"volume_lacks_replicas": func(c *Cluster) { c.Volumes[0].LeastReplicas = 1 },
+		"gateway_down":          func(c *Cluster) { c.KnownGateways = []meta.GatewayMeta{{ID: "gw"}, {ID: "gw2"}} },
 		"volume_single_replica": func(c *Cluster) { c.Volumes[0].Replicas = 1 },
 		"snapshots_expended":    func(c *Cluster) { c.NextExpendable = "vm@monday" },
 		"gateway_without_lease": func(c *Cluster) { c.Gateways = nil },

@@ -91,21 +91,31 @@ func lostVolumes(volumes []*api.Volume, groups []meta.GroupMeta) (out []*api.Pro
 	return out, others
 }
 
-// lackingNodes reports volumes that have too few replicas, and no nodes for more. A rescue leaves them so.
-func lackingNodes(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
-	short := slices.DeleteFunc(slices.Clone(volumes), func(v *api.Volume) bool {
-		return v.LeastReplicas == 0 || v.LeastReplicas >= v.Replicas || int(v.Replicas) <= len(nodes)
-	})
-	if len(short) == 0 {
-		return nil
+// lackingReplicas reports volumes that have fewer replicas than they ask for, after a change of that number or a
+// rescue.
+func lackingReplicas(volumes []*api.Volume, nodes []*api.Node) (out []*api.Problem) {
+	for _, enoughNodes := range []bool{false, true} {
+		short := slices.DeleteFunc(slices.Clone(volumes), func(v *api.Volume) bool {
+			return v.LeastReplicas == 0 || v.LeastReplicas >= v.Replicas ||
+				enoughNodes != (int(v.Replicas) <= len(nodes))
+		})
+		if len(short) == 0 {
+			continue
+		}
+		v := short[0]
+		p := &api.Problem{Code: api.ProblemVolumeLacksNodes, Severity: api.SeverityError,
+			What:   fmt.Sprintf("volume %s has only %d of its %d replicas", v.Name, v.LeastReplicas, v.Replicas),
+			Remedy: fmt.Sprintf("add machines: the others are made once there are %d nodes", v.Replicas)}
+		if len(short) > 1 {
+			p.What += fmt.Sprintf("; %d volumes lack some", len(short))
+		}
+		if enoughNodes {
+			p.Code = api.ProblemVolumeLacksReplicas
+			p.Remedy = "stop no machine until the others are made; `firn status` shows how far that is. Each needs a node that is up, has room and is not being drained"
+		}
+		out = append(out, p)
 	}
-	v := short[0]
-	what := fmt.Sprintf("volume %s has only %d of its %d replicas", v.Name, v.LeastReplicas, v.Replicas)
-	if len(short) > 1 {
-		what += fmt.Sprintf("; %d volumes lack some", len(short))
-	}
-	return []*api.Problem{{Code: api.ProblemVolumeLacksNodes, Severity: api.SeverityError, What: what,
-		Remedy: fmt.Sprintf("add machines: the others are made once there are %d nodes", v.Replicas)}}
+	return out
 }
 
 func quotaProblems(volumes []*api.Volume) (out []*api.Problem) {

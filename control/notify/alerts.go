@@ -31,7 +31,7 @@ var subjects = regexp.MustCompile(
 // ofCluster are the codes whose texts name a subject only as an example.
 var ofCluster = []string{api.ProblemEtcdUnavailable, api.ProblemVolumeTooLarge, api.ProblemVolumeSingleReplica,
 	api.ProblemVolumeLacksNodes, api.ProblemScrubPaused, api.ProblemTierUnusable, api.ProblemTierCopying,
-	api.ProblemTierStalled, api.ProblemReplicasLost}
+	api.ProblemTierStalled, api.ProblemReplicasLost, api.ProblemVolumeLacksReplicas}
 
 // hiddenBy has the codes that take the place of a problem, or keep health from seeing it. They count if they are
 // about the same subjects, or about none.
@@ -40,6 +40,8 @@ var hiddenBy = map[string][]string{
 	api.ProblemDiskFull:                 {api.ProblemDiskFailed},
 	api.ProblemDiskCorruptionRepaired:   {api.ProblemDiskCorruption},
 	api.ProblemGroupsDegraded:           {api.ProblemGroupsWithoutMajority},
+	api.ProblemVolumeLacksNodes:         {api.ProblemVolumeLacksReplicas},
+	api.ProblemVolumeLacksReplicas:      {api.ProblemVolumeLacksNodes},
 	api.ProblemVolumeNearQuota:          {api.ProblemGroupsWithoutMajority},
 	api.ProblemTierDataLost:             {api.ProblemGroupsWithoutMajority},
 	api.ProblemCertificateExpiring:      {api.ProblemCertificateExpired},
@@ -52,7 +54,8 @@ var hiddenBy = map[string][]string{
 }
 
 // silent are the codes that hide all problems of their subject.
-var silent = []string{api.ProblemNodeDown, api.ProblemEmptyNodeDown, api.ProblemNodeUnreachable, api.ProblemServerDown}
+var silent = []string{api.ProblemNodeDown, api.ProblemEmptyNodeDown, api.ProblemNodeUnreachable, api.ProblemServerDown,
+	api.ProblemGatewayDown}
 
 // keyOf returns the code and the subjects of a problem, such as "node_down/node 2".
 func keyOf(p *api.Problem) string {

@@ -141,6 +141,7 @@ var table = map[string]row{
 	api.Servers_ListServers_FullMethodName:  {right: authz.Monitor, ask: on(askListServers)},
 	api.Admin_Drain_FullMethodName:          {right: authz.Administer},
 	api.Admin_RemoveNode_FullMethodName:     {right: authz.Administer},
+	api.Admin_RemoveGateway_FullMethodName:  {right: authz.Administer},
 	api.Admin_RemoveDisk_FullMethodName:     {right: authz.Administer},
 	api.Previews_RemoveDisk_FullMethodName:  {right: authz.Administer},
 	api.Scrubs_Start_FullMethodName:         {right: authz.Administer},

@@ -246,6 +246,7 @@ var clusterOperations = []operation{
 	}},
 	{name: "server drain", weight: 0.3, theme: volumes, plan: keepsTheServer("server drain 1")},
 	{name: "server rm", weight: 0.3, theme: volumes, plan: keepsTheServer("server rm 1 --force --yes")},
+	{name: "gateway rm", weight: 0.1, theme: volumes, plan: keepsTheServer("gateway rm up")},
 	{name: "leave", weight: 0.3, theme: volumes, plan: keepsTheServer("leave --yes")},
 	{name: "node ls", weight: 0.3, theme: volumes, plan: shows("node ls")},
 	{name: "status", weight: 0.5, theme: volumes, plan: shows("status")},

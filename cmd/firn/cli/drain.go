@@ -145,3 +145,20 @@ func NodeRm(r *term.Remote) *cobra.Command {
 		},
 	}
 }
+
+// GatewayRm returns `firn gateway rm`, without the flags that select a gateway.
+func GatewayRm(r *term.Remote) *cobra.Command {
+	return &cobra.Command{
+		Use: "rm ID", Short: "Forget a gateway that is stopped for good", Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			_, err := call(cmd.Context(), r, "removing the gateway", r.API().Admin.RemoveGateway,
+				&api.RemoveGatewayRequest{Gateway: args[0]})
+			if err != nil {
+				return err
+			}
+			return r.Print(struct {
+				Gateway string `json:"gateway"`
+			}{args[0]}, func(w io.Writer) { fmt.Fprintf(w, "gateway %s is removed\n", args[0]) })
+		},
+	}
+}
