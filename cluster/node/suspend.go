@@ -60,7 +60,7 @@ func (d *disk) suspend() {
 }
 
 func (d *disk) resume(why string) {
-	d.logger().Info("the disk takes part in its groups again, since " + why)
+	d.logger().Info("the disk takes part in its groups again", "reason", why)
 	d.suspension.on = false
 	d.node.register.update()
 	d.followSuspension()

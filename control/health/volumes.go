@@ -44,7 +44,7 @@ func fitProblem(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
 // lacksSpace reports whether a node offers less room than it will after a repair.
 func lacksSpace(n *api.Node) bool {
 	return !n.Alive || n.MissingReplicas > 0 ||
-		slices.ContainsFunc(n.Disks, func(d *api.Disk) bool { return d.Failed })
+		slices.ContainsFunc(n.Disks, func(d *api.Disk) bool { return d.Failed || Suspended(d) })
 }
 
 // ReplicateAll is the command that gives all volumes three replicas.
