@@ -206,3 +206,12 @@ func TestALockedVolumeIsNotHealthy(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 }
+
+// Right after servers have joined, single replicas move to their empty disks.
+func TestMoreReplicasDuringAMove(t *testing.T) {
+	r := spaceOf([]int64{10, 0, 0}, []block.NodeID{1, 2})
+	r.groups[0].Replicas[0].Leaving, r.groups[0].Replicas[1].Joining = true, true
+	if at, ok := sized(r, 10).add(afterMove(r.groups[0]), 2, false); !ok {
+		t.Errorf("three nodes have places only for %v", at)
+	}
+}

@@ -129,6 +129,15 @@ func planned(g meta.GroupMeta) int {
 	return g.Members()
 }
 
+// afterMove returns a group without the replica that is moving away. Replicas are added only after that move, so
+// its node can take one again.
+func afterMove(g meta.GroupMeta) meta.GroupMeta {
+	if slices.ContainsFunc(g.Replicas, func(m meta.ReplicaMeta) bool { return m.Joining && !m.GivenUp && !m.Dead() }) {
+		g.Replicas = slices.DeleteFunc(slices.Clone(g.Replicas), func(m meta.ReplicaMeta) bool { return m.Leaving })
+	}
+	return g
+}
+
 // drain returns how much data a drain of a node or disk moves. The error has kind NoSpace if the disks that may
 // take it lack the room. Those of nodes that have a replica of the same group may not, and other drains come first.
 func (f *placementForecast) drain(at ...meta.Storage) (bytes int64, err error) {

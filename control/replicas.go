@@ -91,12 +91,12 @@ func (c *replicaCountPlan) more(f *placementForecast, plan *api.VolumePlan) erro
 	var places []meta.ReplicaLocation
 	for _, g := range c.groups { // in the coordinator's order, with the copies that others have asked for
 		had := max(planned(g), c.requestedByOthers(g.ID))
-		f.add(g, had-planned(g), false)
+		f.add(afterMove(g), had-planned(g), false)
 		if !slices.Contains(own, g.ID) || !c.grows(g) {
 			continue
 		}
 		bytes, known := f.bytes[g.ID]
-		at, ok := f.add(g, c.v.Replicas-had, false)
+		at, ok := f.add(afterMove(g), c.v.Replicas-had, false)
 		if !known || !ok || slices.ContainsFunc(at,
 			func(p meta.ReplicaLocation) bool { return f.disk(p.Node, p.Disk) == nil }) {
 			return block.Errorf(block.Unavailable,
