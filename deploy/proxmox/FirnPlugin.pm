@@ -313,15 +313,17 @@ sub alloc_image {
     return $name;
 }
 
+# A stopped guest may have left its disk active on the host from which it was migrated.
 my sub detach_all {
-    my ($firn, $volume) = @_;
-    $_->detach() for Device->new($firn, $volume), Device->snapshots_of($firn, $volume);
+    my ($firn, $volume, $vmid) = @_;
+    Device->new($firn, $volume)->vacate($vmid);
+    $_->detach() for Device->snapshots_of($firn, $volume);
 }
 
 sub free_image {
     my ($class, $storeid, $scfg, $volname) = @_;
     my ($firn, $volume) = (Client->new($storeid, $scfg), volume($scfg, $volname));
-    detach_all($firn, $volume);
+    detach_all($firn, $volume, disk($volname)->{vmid});
     $firn->run_unless(Client->NOT_FOUND, 'volume', 'rm', $volume, '--yes');
     return undef;
 }
@@ -346,7 +348,7 @@ sub volume_resize {
 my sub rename_disk {
     my ($firn, $scfg, $volname, $name) = @_;
     my ($from, $to) = (volume($scfg, $volname), volume($scfg, $name));
-    detach_all($firn, $from);
+    detach_all($firn, $from, disk($volname)->{vmid});
     $firn->run('detach', $from); # fails if another host uses it
     $firn->run('volume', 'rename', $from, $to);
     return join('/', disk($volname)->{base} // (), disk($name)->{name});

@@ -159,7 +159,7 @@ var pveUnits = map[string]string{
 	"agent.service":     agentUnit,
 	"pvedaemon.service": "[Service]\nExecStart=/usr/bin/pvecall --serve\n",
 	// As in Proxmox, the guests end when this unit stops.
-	"pve-guests.service": "[Service]\nRemainAfterExit=yes\nExecStart=/bin/true\nExecStop=/bin/sh /last-words\n",
+	"pve-guests.service": "[Service]\nRemainAfterExit=yes\nTimeoutSec=infinity\nExecStart=/bin/true\nExecStop=/bin/sh /last-words\n",
 }
 
 // pveNode is a host with a kernel of its own. It has joined as a client.

@@ -274,12 +274,13 @@ func (l *pveLab) hostAsServer(a, b pveNode) {
 	b.stop(m)
 }
 
-// shutdown checks that a guest can write until it has stopped.
+// shutdown checks that a guest can write until it has stopped, and that deactivating its disk then returns.
 func (l *pveLab) shutdown(n pveNode) {
 	n.ok("systemctl start pve-guests")
 	m := n.create("500")
 	n.ok("systemctl show -p After pve-guests", "firn-proxmox@"+m.volume)
 	n.ok("echo 'dd if=/writer oflag=direct conv=nocreat seek=100 of=/dev/firn/" + m.volume + "' > /last-words")
+	n.ok("echo 'pvecall deactivate_volumes " + m.disk + ",' >> /last-words")
 	n.guest.Start("systemctl poweroff") // powerOff would object to the I/O errors of fenced devices
 	select {
 	case <-n.guest.qemu.Ended():

@@ -88,10 +88,21 @@ sub start {
     die "cannot attach $self->{export}: " . ($why // $failure);
 }
 
+my sub has_ended {
+    my ($unit) = @_;
+    my $state = '';
+    run_command(['systemctl', 'is-active', $unit], noerr => 1, outfunc => sub { $state .= shift });
+    return $state =~ m/\A(?:inactive|failed)/ ? 1 : 0;
+}
+
+# Waits for the unit, and not for its job: at a shutdown, systemd holds that back until the guests have
+# stopped, which wait for this. The process of a detached device ends without the job.
 sub forget {
     my ($self) = @_;
     return if !-e "$self->{files}.env";
-    run_command(['systemctl', 'stop', $self->{unit}], errmsg => 'systemd');
+    run_command(['systemctl', 'stop', '--no-block', $self->{unit}], errmsg => 'systemd');
+    my $end = time + CLOSE_SECONDS;
+    sleep RETRY_SECONDS until has_ended($self->{unit}) || time > $end;
     unlink "$self->{files}.env", "$self->{files}.log";
 }
 
@@ -213,7 +224,8 @@ sub attach_disk {
 sub vacate {
     my ($self, $vmid) = @_;
     $self->detach();
-    $self->{firn}->run('volume', 'release', $self->{export}, '--yes') if guest_is_here($vmid);
+    $self->{firn}->run_unless(Client->NOT_FOUND, 'volume', 'release', $self->{export}, '--yes')
+        if guest_is_here($vmid);
 }
 
 # QEMU and resize2fs look at the device as soon as the volume has grown.
