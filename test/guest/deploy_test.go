@@ -85,6 +85,29 @@ func TestRemovalUnderAFileServer(t *testing.T) {
 	process.Run(t, "env", path, prerm, "remove")
 }
 
+func TestRemovalOfANeededServer(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../deploy/debian/firn.prerm")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, path := stubs(t, map[string]string{"prerm": strings.ReplaceAll(string(text), "/run/", t.TempDir()+"/"),
+		"firn": `case "$*" in "server ls") seq 0 $SERVERS ;; "server can-stop") echo why >&2; exit $CODE ;; esac`})
+	for line, refused := range map[string]bool{
+		"SERVERS=3 CODE=5 ./prerm remove":  true,
+		"SERVERS=3 CODE=5 ./prerm upgrade": false,
+		"SERVERS=3 CODE=0 ./prerm remove":  false,
+		"SERVERS=3 CODE=6 ./prerm remove":  false,
+		"SERVERS=1 CODE=5 ./prerm remove":  false,
+	} {
+		r := process.Try(t, "env", "-C", dir, path, "sh", "-c", line)
+		told := strings.Contains(r.Stderr, "why") && strings.Contains(r.Stderr, "systemctl stop firn")
+		if (r.Exit != 0) != refused || told != refused {
+			t.Errorf("%s: exit %d: %s", line, r.Exit, r.Stderr)
+		}
+	}
+}
+
 // TestNeedrestart evaluates the package's file as needrestart does, and asks which services are left alone.
 func TestNeedrestart(t *testing.T) {
 	t.Parallel()
