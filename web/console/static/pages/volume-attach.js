@@ -36,7 +36,7 @@ function qemu(volume, at) {
         driver: "nbd", "node-name": node, export: volume.name, "server.type": path ? "unix" : "inet",
         "server.path": path, "server.host": host, "server.port": port, "tls-creds": at.nbd_tls && `${node}-tls`,
         "tls-hostname": at.nbd_tls && path && "localhost", "reconnect-delay": 300, discard: "unmap",
-        "read-only": (volume.read_only || volume.standby) && "on",
+        "server.keep-alive": !path && "on", "read-only": (volume.read_only || volume.standby) && "on",
       }),
       "-device", `virtio-blk-pci,drive=${node}` +
         (volume.block_size === 4096 ? ",logical_block_size=4096,physical_block_size=4096" : "")]),
