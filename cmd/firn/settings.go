@@ -15,7 +15,7 @@ import (
 var settings = strings.Fields(`
 	json api profile timeout insecure tls-ca tls-cert tls-key nbd nbd-tls-ca nbd-tls-cert nbd-tls-key run-dir server
 	replicas block-size quota iops bandwidth tier size snapshots if-missing every secret-file token-file once sort
-	rdma rdma-unencrypted registered-only store-key external-keeper
+	rdma rdma-unencrypted registered-only store-key external-keeper stop-wait
 	disk notes http iscsi listen etcd etcd-cacert etcd-cert etcd-key no-fua no-io-uring
 	balance controller encrypt foreground index-journal iscsi-auto node pprof read-only strict-reads wire`)
 

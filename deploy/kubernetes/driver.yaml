@@ -182,6 +182,8 @@ spec:
             - --kubelet-registration-path=/var/lib/kubelet/plugins/csi.firn.io/csi.sock
             - --http-endpoint=127.0.0.1:7489
             - --timeout=30s
+          # SELinux keeps other containers from the socket of a privileged one.
+          securityContext: {privileged: true}
           # It listens once the driver has answered. So an update stops at a driver that does not.
           startupProbe:
             httpGet: {host: 127.0.0.1, path: /healthz, port: 7489}
@@ -248,6 +250,9 @@ spec:
               cpu: 100m
               memory: 64Mi
           args: [csi, keeper, /run/firn/attach, --standalone]
+          env:
+            # At a shutdown, pods still write. systemd kills what is left after 90 s.
+            - {name: FIRN_STOP_WAIT, value: 80s}
           securityContext: {privileged: true}
           volumeMounts:
             - {name: tls, mountPath: /tls, readOnly: true}

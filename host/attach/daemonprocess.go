@@ -34,6 +34,9 @@ type DaemonOptions struct {
 	// Standalone means that no Machine has started this keeper: see MachineOptions.ExternalDaemon. Its program
 	// must not be on one of its devices, which is true of a container's image.
 	Standalone bool
+	// StopWait is how long the keeper goes on after it was told to stop, while its devices are in use. A machine that
+	// shuts down signals all containers at once, and the others still have to write.
+	StopWait time.Duration
 	// Relay carries out Machine.StartRelay. It passes the id of the new process to started.
 	Relay func(ctx context.Context, command []byte, started func(pid int)) error
 }
@@ -82,7 +85,7 @@ func RunDeviceDaemon(ctx context.Context, o DaemonOptions, log *slog.Logger) err
 	idle := time.NewTicker(idleTime)
 	defer idle.Stop()
 	log.Info("the keeper is ready", "folder", o.RunDir)
-	return k.serve(ctx, l, idle.C)
+	return linger(ctx, o.StopWait, k.inUse, func(life context.Context) error { return k.serve(life, l, idle.C) })
 }
 
 // awaitDaemonSocket is like claimDaemonSocket, but waits until no other keeper runs. If ctx ends first, all its

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"runtime/debug"
+	"time"
 
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/nfs"
@@ -13,8 +14,8 @@ import (
 )
 
 // RunKeeper runs the keeper, through which the I/O of a node's pods may pass: see attach.RunDeviceDaemon.
-func RunKeeper(ctx context.Context, runDir string, standalone bool, log *slog.Logger) error {
-	o := attach.DaemonOptions{RunDir: runDir, Standalone: standalone, Relay: startRelay}
+func RunKeeper(ctx context.Context, runDir string, standalone bool, stopWait time.Duration, log *slog.Logger) error {
+	o := attach.DaemonOptions{RunDir: runDir, Standalone: standalone, StopWait: stopWait, Relay: startRelay}
 	return attach.RunDeviceDaemon(ctx, o, log)
 }
 

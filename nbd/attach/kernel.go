@@ -136,7 +136,7 @@ func loadModule() error {
 	}
 	remedy := "run `sudo modprobe nbd`"
 	if os.Geteuid() == 0 {
-		remedy = "install the package with the rest of this kernel's modules, if there is one"
+		remedy = "install the package with the rest of this kernel's modules, if there is one; in a container, load it on the host (Talos: machine.kernel.modules)"
 	}
 	return block.Errorf(block.Unsupported,
 		"this kernel has no NBD driver loaded, and `modprobe nbd` failed (%s); %s, or use a kernel with CONFIG_BLK_DEV_NBD",

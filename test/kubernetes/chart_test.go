@@ -22,6 +22,7 @@ var (
 const (
 	deploy = "../../deploy/kubernetes/"
 	chart  = deploy + "chart"
+	image  = "--set=image=registry.example.com/firn-csi:1"
 	three  = "servers.enabled=true,servers.nodes={a,b,c}"
 )
 
@@ -49,10 +50,10 @@ type objects []string
 func render(t *testing.T, dir string, set ...string) objects {
 	t.Helper()
 	values := "--set=" + strings.Join(set, ",")
-	if r := tryHelm(t, "lint", "--strict", dir, values); r.Exit != 0 {
+	if r := tryHelm(t, "lint", "--strict", dir, image, values); r.Exit != 0 {
 		t.Fatal(r.Stdout, r.Stderr)
 	}
-	r := tryHelm(t, "template", "firn", dir, values)
+	r := tryHelm(t, "template", "firn", dir, image, values)
 	if r.Exit != 0 {
 		t.Fatal(r.Stderr)
 	}
@@ -169,11 +170,12 @@ func TestWhatRestarts(t *testing.T) {
 
 func TestBadValues(t *testing.T) {
 	for set, want := range map[string]string{
-		"servers.enabled=true":                                  "name three or more nodes",
-		"servers.nodes={a,b,c}":                                 "also set servers.enabled",
-		"servers.enable=true":                                   "'enable' not allowed",
-		"groupSnapshots=true":                                   "also set snapshots",
-		"resources.keeper.limits.memory=1Gi":                    "remove resources.keeper.limits.memory",
+		"servers.enabled=true":               "name three or more nodes",
+		"servers.nodes={a,b,c}":              "also set servers.enabled",
+		"image=":                             "image is not set",
+		"servers.enable=true":                "'enable' not allowed",
+		"groupSnapshots=true":                "also set snapshots",
+		"resources.keeper.limits.memory=1Gi": "remove resources.keeper.limits.memory",
 		"keeper.enabled=false,resources.node.limits.memory=1Gi": "remove resources.node.limits.memory",
 		three + ",servers.nodes={a}":                            "lower parameters.replicas",
 		three + ",servers.nodes={a,b}":                          "no majority",
@@ -184,7 +186,8 @@ func TestBadValues(t *testing.T) {
 		three + ",servers.devices.d={/dev/x}":                   "not in servers.nodes",
 		three + ",nodeCredentials=/etc/firn":                    "remove nodeCredentials",
 	} {
-		if r := tryHelm(t, "template", chart, "--set", set); r.Exit == 0 || !strings.Contains(r.Stderr, want) {
+		if r := tryHelm(t, "template", chart, image, "--set", set); r.Exit == 0 ||
+			!strings.Contains(r.Stderr, want) {
 			t.Errorf("%s: exit %d, %q; want %q", set, r.Exit, r.Stderr, want)
 		}
 	}

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"time"
+
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/cmd/firn/term"
@@ -54,6 +56,7 @@ func CSI(r *term.Remote, version string) *cobra.Command {
 
 func csiDeviceDaemon(c *term.Console) *cobra.Command {
 	var standalone bool
+	var stopWait time.Duration
 	cmd := &cobra.Command{
 		Use: "keeper DIR", Short: "Keep the devices of this machine connected", Args: cobra.ExactArgs(1), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -61,9 +64,10 @@ func csiDeviceDaemon(c *term.Console) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return csi.RunKeeper(cmd.Context(), args[0], standalone, log)
+			return csi.RunKeeper(cmd.Context(), args[0], standalone, stopWait, log)
 		},
 	}
 	cmd.Flags().BoolVar(&standalone, "standalone", false, "serve a driver that has --external-keeper, until stopped")
+	cmd.Flags().DurationVar(&stopWait, "stop-wait", 0, "when asked to stop, go on for up to this long while devices are in use")
 	return cmd
 }

@@ -1,5 +1,5 @@
-# The image that deploy/kubernetes/Dockerfile makes.
-image: registry.example.com/firn-csi:1
+# The image that deploy/kubernetes/Dockerfile makes, in a registry of yours. Required.
+image: ""
 # For all images. Empty: Kubernetes' default.
 imagePullPolicy: ""
 # Such as [{name: registry}].

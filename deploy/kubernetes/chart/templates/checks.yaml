@@ -1,4 +1,7 @@
 {{- /* Refuses values that values.schema.json cannot judge, or not with a useful message. */}}
+{{- if not .Values.image }}
+{{- fail "image is not set, and Firn publishes none: build it with deploy/kubernetes/Dockerfile, push it to your registry, and add --set image=NAME" }}
+{{- end }}
 {{- if and .Values.groupSnapshots (not .Values.snapshots) }}
 {{- fail "groupSnapshots needs the snapshotter: also set snapshots=true" }}
 {{- end }}

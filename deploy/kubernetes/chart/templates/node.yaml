@@ -44,6 +44,8 @@ spec:
             - --kubelet-registration-path={{ .Values.kubelet }}/plugins/{{ .Values.driver }}/csi.sock
             - --http-endpoint=127.0.0.1:{{ $port }}
             - --timeout=30s
+          # SELinux keeps other containers from the socket of a privileged one.
+          securityContext: {privileged: true}
           # It listens once the driver has answered. So an update stops at a driver that does not.
           startupProbe:
             httpGet: {host: 127.0.0.1, path: /healthz, port: {{ $port }}}
@@ -79,5 +81,8 @@ spec:
         - name: firn
           {{- include "firn.container" (list . .Values.image "keeper") | nindent 10 }}
           args: [csi, keeper, /run/firn/attach, --standalone]
+          env:
+            # At a shutdown, pods still write. systemd kills what is left after 90 s.
+            - {name: FIRN_STOP_WAIT, value: 80s}
           {{- include "firn.nodeMounts" . | nindent 10 }}
 {{- end }}
