@@ -137,7 +137,9 @@ func (rep *replica) Open() {
 		State: stateMachine{rep},
 		Behind: func(g *raftgroup.Group, leader block.NodeID, at raftgroup.EntryID) {
 			n.onNodeLoop(func() {
-				if rep.group == g { // otherwise it was closed meanwhile, perhaps for good
+				// It may have been closed meanwhile, perhaps for good. On a starved disk the copy could not end, and
+				// would leave a replica that neither votes nor serves a rescue (O5).
+				if rep.group == g && !rep.disk.starved() {
 					n.receiver.Behind(rep, leader, at.Index)
 				}
 			})

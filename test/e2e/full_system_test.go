@@ -128,16 +128,18 @@ func TestFileSystemFilledByOthers(t *testing.T) {
 	check("in a full file system")
 	c.nodes[0].Kill()
 	hog(t, other)
+	begin := time.Now()
 	c.startNode(0)
 	awaitOutput(t, c.gateway, "status", 0, "filled the file system of "+disks[0])
 	if err := m.write(ctx, written); err != nil {
 		t.Fatal(err)
 	}
 	written++
+	wrote := time.Now()
 	c.gateway.Command("volume", "create", "later", "4G")
-	c.nodes[1].Kill()
-	check("after a start in a full file system, without another node")
-	c.startNode(1)
+	process.Measured(t, "start in a full file system and a write: %v; a new volume: %v", wrote.Sub(begin),
+		time.Since(wrote))
+	check("after a start in a full file system")
 	if err := os.Remove(other); err != nil {
 		t.Fatal(err)
 	}
