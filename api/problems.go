@@ -5,6 +5,8 @@ package api
 const (
 	// Servers.
 	ProblemServerDown       = "server_down"
+	ProblemServerOldCopy    = "server_old_copy"
+	ProblemServerClock      = "server_clock_wrong"
 	ProblemRescueUnfinished = "rescue_unfinished"
 	ProblemServerTask       = "server_task_failing"
 
@@ -35,6 +37,7 @@ const (
 	ProblemReplicasLost          = "replicas_lost"
 	ProblemReplicasMissing       = "replicas_missing"
 	ProblemReplicasHalted        = "replicas_halted"
+	ProblemReplicasDiverged      = "replicas_diverged"
 	ProblemReplicasRetired       = "replicas_retired"
 
 	// Volumes, snapshots and backups.

@@ -181,7 +181,7 @@ func (d *disk) addReplicas() {
 		rep := newReplica(d, state)
 		if why, bad := damaged[rep.key]; bad {
 			rep.halted = block.Errorf(block.Corrupt, "its log is damaged: %s", why)
-		} else if why, bad := d.quarantine.list[rep.key]; bad {
+		} else if why, bad := d.quarantine.list[rep.key]; bad && !rep.diverged() {
 			rep.halted = block.Errorf(block.Corrupt, "it is in quarantine: %s", why)
 		}
 		d.node.addReplica(rep)

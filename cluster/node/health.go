@@ -24,6 +24,7 @@ func (n *Node) health() wire.NodeHealth {
 		}
 	}
 	h.Retired = uint32(len(n.retired))
+	n.reportDiverged(&h)
 	h.Copies = n.receiver.Health()
 	n.served(&h)
 	return h

@@ -21,7 +21,8 @@ import (
 // A replica is not removed merely because the catalog does not know it, since etcd may have been
 // restored (S8). A restored catalog may also have given the same id to two groups. When the leader of one of
 // them writes its members to the catalog, the catalog lists all members of the other group as removed.
-// Those replicas hold the only copies of their group's data, so they are closed but kept.
+// Those replicas hold the only copies of their group's data, so they are closed but kept. So is a replica
+// that has diverged (C10).
 func (o *replicaTasks) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 	n, key, at := o.node, seglog.ReplicaKey{Group: g.ID, Replica: r.Replica}, taskSlot{g.ID, d.id}
 	if rep := n.held(key); rep != nil && rep.disk == d {
@@ -33,6 +34,9 @@ func (o *replicaTasks) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 			if seated {
 				rep.Logger().Warn("a replica is closed and its data are kept: the catalog has another group with that id; was etcd restored from a backup?")
 			}
+			return
+		}
+		if rep.diverged() {
 			return
 		}
 		if rep.opening {

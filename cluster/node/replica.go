@@ -134,7 +134,7 @@ func (rep *replica) Open() {
 	rep.opening = true
 	rep.disk.host.Open(raftgroup.GroupConfig{
 		Group: rep.key.Group, Replica: rep.key.Replica, Disk: rep.disk.id, Log: rep.log(), Loop: rep.disk.loop,
-		State: stateMachine{rep},
+		State: stateMachine{rep}, Diverged: rep.diverged(),
 		Behind: func(g *raftgroup.Group, leader block.NodeID, at raftgroup.EntryID) {
 			n.onNodeLoop(func() {
 				// It may have been closed meanwhile, perhaps for good. On a starved disk the copy could not end, and
@@ -169,6 +169,9 @@ func (rep *replica) opened(g *raftgroup.Group, err error) {
 // halt records why the replica has stopped, and checks its group's orders again.
 func (rep *replica) halt(err error) {
 	rep.halted = err
+	if rep.diverged() {
+		rep.disk.confine(rep.key, divergedReason, func(error) {})
+	}
 	rep.Logger().Warn("a replica has stopped", "err", err)
 	rep.refuseWaiting()
 	rep.node.tasks.follow(rep.key.Group)
@@ -191,7 +194,7 @@ func (rep *replica) trouble() error {
 // halted at an unknown command is not damaged (S6).
 func (rep *replica) damaged() bool {
 	err := rep.trouble()
-	return err != nil && block.KindOf(err) == block.Corrupt
+	return err != nil && block.KindOf(err) == block.Corrupt && !rep.diverged()
 }
 
 // quarantine takes a replica that was marked as damaged or lost out of its group.

@@ -36,7 +36,8 @@ func (n *Node) serveRescue(q *wire.Request) wire.Response {
 // survives reports whether the replica has a state from which its group could go on.
 func (rep *replica) survives() bool {
 	_, mixed := rep.state.Installing()
-	return rep.disk.usable() && rep.trouble() == nil && !mixed && (rep.group != nil || rep.wasOpen())
+	intact := rep.trouble() == nil || rep.diverged() && rep.group != nil
+	return rep.disk.usable() && intact && !mixed && (rep.group != nil || rep.wasOpen())
 }
 
 func (rep *replica) survey() wire.SurveyReplica {
@@ -70,6 +71,9 @@ func (rep *replica) surveyVolumes(after block.VolumeID) (out []wire.SurveyVolume
 // force makes the group go on from this replica. One checkpoint stores the new members together with the end of all
 // attachments, so a crash leaves either all of that or nothing.
 func (rep *replica) force(last uint64, keep []block.ReplicaID, epoch block.Epoch) error {
+	if err := rep.unmarkDiverged(); err != nil {
+		return err
+	}
 	at, conf, err := rep.group.Force(last, keep)
 	if err != nil {
 		return err
@@ -78,7 +82,7 @@ func (rep *replica) force(last uint64, keep []block.ReplicaID, epoch block.Epoch
 	rep.node.sender.CloseViews(rep)
 	rep.Close()
 	rep.state.Force(at.Index, at.Term, conf.Append(nil), epoch)
-	rep.forcedAt, rep.disks = at.Index, nil
+	rep.forcedAt, rep.disks, rep.halted = at.Index, nil, nil
 	rep.applied()
 	rep.Open()
 	return nil

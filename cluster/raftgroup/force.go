@@ -28,7 +28,8 @@ func (g *Group) Last() EntryID {
 func (g *Group) Force(last uint64, keep []block.ReplicaID) (EntryID, Conf, error) {
 	self, member := g.conf.member(g.cfg.Replica)
 	switch {
-	case g.failed != nil || g.closed || g.dirty || g.Leading() || g.lastIndex() != last || g.cfg.Log.Durable() < last:
+	case g.failed != nil && !g.diverged(), g.closed, g.dirty, g.Leading(),
+		g.lastIndex() != last || g.cfg.Log.Durable() < last:
 		return EntryID{}, Conf{}, block.Errorf(block.Busy, "group %d is not at rest", g.cfg.Group)
 	case !member || last > block.MaxRaftIndex-2*forcedIndexGap:
 		return EntryID{}, Conf{}, block.Errorf(block.Invalid,

@@ -60,6 +60,8 @@ type Group struct {
 	// arrivals holds a message whose checksums are being verified off the loop, and the messages
 	// that wait behind it.
 	arrivals []inboundMessage
+	// compared means that a command of the current leader was compared with the log (see repeated).
+	compared bool
 
 	writes []*logWrite // in flight to the log, oldest first
 
@@ -364,7 +366,9 @@ func (g *Group) fail(err error) {
 	g.failed = err
 	g.host.cfg.Log.Warn("the replica has stopped", "group", g.cfg.Group, "replica", g.cfg.Replica, "err", err)
 	g.dropAll()
-	g.release()
+	if !g.diverged() { // Force needs the tail
+		g.release()
+	}
 	if g.cfg.Failed != nil {
 		g.host.loop.Post(func() { g.cfg.Failed(g, err) })
 	}

@@ -25,6 +25,7 @@ type inboundMessage struct {
 	withPayload []bool // one value per entry
 	msg         transport.Message
 	damaged     uint64 // the first entry whose payload fails its checksums, or 0
+	differs     uint64 // an entry that is applied here with another command, or 0
 }
 
 // maxArrivals bounds the messages that a group queues while an earlier message's checksums are being
@@ -45,7 +46,7 @@ func (h *Host) receiveRaft(from block.NodeID, msg transport.Message) {
 	switch {
 	case len(g.arrivals) > 0:
 		g.arrivals = append(g.arrivals, a)
-	case a.long():
+	case a.long(), g.repeated(a) != nil:
 		g.arrivals = append(g.arrivals, a)
 		g.checkFirst()
 	default:
@@ -80,20 +81,28 @@ func (a inboundMessage) check(c *wire.Command) (damaged uint64) {
 	return 0
 }
 
-// checkFirst verifies the checksums of the first arrival off the loop, and then passes it to Raft.
+// checkFirst checks the first arrival off the loop, and then passes it to Raft.
 // Later arrivals follow in order, because Raft would mistake a gap for a lost message.
 func (g *Group) checkFirst() {
 	a := g.arrivals[0]
-	var damaged uint64
-	g.cfg.Loop.Do(loop.Sum, func() { damaged = a.check(new(wire.Command)) }, func() {
-		a.damaged = damaged
+	class, repeated := loop.Sum, g.repeated(a)
+	if repeated != nil {
+		class = loop.DiskRead
+	}
+	g.cfg.Loop.Do(class, func() {
+		a.damaged = a.check(new(wire.Command))
+		if repeated != nil && differsFrom(g.cfg.Log, repeated) {
+			a.differs = repeated.GetIndex()
+		}
+	}, func() {
+		g.compared = g.compared || repeated != nil
 		for {
 			g.take(a)
 			g.arrivals[0] = inboundMessage{}
 			if g.arrivals = g.arrivals[1:]; len(g.arrivals) == 0 {
 				return
 			}
-			if a = g.arrivals[0]; a.long() {
+			if a = g.arrivals[0]; a.long() || g.repeated(a) != nil {
 				g.checkFirst()
 				return
 			}
@@ -108,6 +117,11 @@ func (g *Group) take(a inboundMessage) {
 		a.msg.Release()
 		return
 	}
+	if err := g.checkHistory(a); err != nil {
+		a.msg.Release()
+		g.fail(err)
+		return
+	}
 	g.learn(a.from, block.ReplicaID(a.GetFrom()))
 	switch a.GetType() {
 	case pb.MsgApp:
@@ -118,6 +132,9 @@ func (g *Group) take(a inboundMessage) {
 		}
 	case pb.MsgAppResp:
 		a.msg.Release()
+		if g.disowns(a) {
+			return
+		}
 		g.acknowledged(a.Message)
 	case pb.MsgSnap:
 		a.msg.Release()
@@ -152,14 +169,6 @@ func (g *Group) stage(a inboundMessage) error {
 		}
 		if e.GetIndex() == a.damaged {
 			return fail(block.Corrupt, "entry %d: its payload was damaged on the way", e.GetIndex())
-		}
-		if e.GetIndex() <= g.commit && a.GetTerm() >= g.hard.Term {
-			if t, ok := g.term(e.GetIndex()); ok && t != e.GetTerm() {
-				err := fail(block.Corrupt, "entry %d is committed here with term %d, the leader has term %d",
-					e.GetIndex(), t, e.GetTerm())
-				g.fail(err)
-				return err
-			}
 		}
 		ents = append(ents, en)
 	}

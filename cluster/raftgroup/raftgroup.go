@@ -122,6 +122,8 @@ type GroupConfig struct {
 	State StateMachine
 	// Loop runs the reads of Log: it is the loop of the log's disk. Nil means the host's loop.
 	Loop loop.Loop
+	// Diverged halts the replica with ErrDiverged as soon as it is open.
+	Diverged bool
 	// Changed, if set, is called after this replica's role, or the leader that it knows of, has
 	// changed.
 	Changed func(*Group)
@@ -132,7 +134,7 @@ type GroupConfig struct {
 	// group again. The log needs no repair: opening empties a log that ends below the applied index (L6).
 	Behind func(g *Group, leader block.NodeID, at EntryID)
 	// Failed, if set, is called once when the replica halts because its log failed or is damaged,
-	// or because its state machine refused an entry. The replica then does nothing more until it is
-	// closed.
+	// because its state machine refused an entry, or with ErrDiverged. The replica then does nothing
+	// more until it is closed.
 	Failed func(*Group, error)
 }

@@ -150,7 +150,7 @@ func (g *Group) turn(st *raft.SoftState) {
 	if g.role == raft.StateLeader && st.RaftState != raft.StateLeader {
 		g.dropPending()
 	}
-	g.role, g.lead = st.RaftState, block.ReplicaID(st.Lead)
+	g.role, g.lead, g.compared = st.RaftState, block.ReplicaID(st.Lead), false
 	if g.role == raft.StateLeader {
 		g.awayUntil = 0
 	}

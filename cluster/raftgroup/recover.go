@@ -40,7 +40,9 @@ func (h *Host) Open(cfg GroupConfig, done func(*Group, error)) {
 		}
 		g.disk = h.diskOf(cfg.Disk)
 		h.add(g)
-		if g.conf.sole(cfg.Replica) {
+		if cfg.Diverged {
+			g.fail(ErrDiverged)
+		} else if g.conf.sole(cfg.Replica) {
 			g.Campaign() // there is no other member to wait for
 		}
 		done(g, nil)

@@ -48,6 +48,9 @@ const KeepsOverwritten = "btrfs copies on write there, and keeps what is overwri
 // Suspended, followed by the folder, is the Reason of a full disk whose groups go on without it (S7).
 const Suspended = "suspended: other programs have filled the file system of "
 
+// Diverged ends the HaltedReason of a node with a diverged replica (C10). It is part of the protocol.
+const Diverged = "it has acknowledged writes that its group has lost"
+
 // DiskHealth is the health of one disk of a node. Sizes are in bytes.
 type DiskHealth struct {
 	Disk  block.DiskID

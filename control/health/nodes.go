@@ -163,7 +163,12 @@ func healthProblems(n *api.Node, h *wire.NodeHealth) (out []*api.Problem) {
 	if n.MissingReplicas > 0 {
 		out = append(out, missingProblem(n))
 	}
-	if n.HaltedReplicas > 0 {
+	if strings.HasSuffix(n.HaltedReason, wire.Diverged) {
+		problem(api.ProblemReplicasDiverged, api.SeverityError,
+			"stop the clients, and erase nothing. To go on with this node's data, stop the servers with the other replicas, and run `firn rescue`; to give it up, stop this one and replace it. Either loses what only the other side has: see docs/reference/rescue.md",
+			"node %d may have the only copy of some data, since another node ran from an old copy of its disks: %s",
+			n.Id, n.HaltedReason)
+	} else if n.HaltedReplicas > 0 {
 		problem(api.ProblemReplicasHalted, api.SeverityError,
 			"the other replicas of its groups go on without it; with a single replica its chunks are not served. The node's log says more",
 			"node %d: %d of %d replicas take no part: %s", n.Id, n.HaltedReplicas, n.Replicas, n.HaltedReason)
