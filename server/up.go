@@ -285,8 +285,8 @@ func (s *upServer) openDir(ctx context.Context, disks []node.DiskConfig) (err er
 	case s.member.Joined():
 	case s.state.Member:
 		return block.Errorf(block.Corrupt,
-			"this server belongs to a cluster, but %s is gone: put it back, or replace this server with `firn server rm` and `firn join`",
-			filepath.Join(u.Data, enroll.MemberDir))
+			"this server belongs to a cluster, but %s is gone: put it back if it was moved; %s",
+			filepath.Join(u.Data, enroll.MemberDir), member.WithoutState)
 	default:
 		err = beginAnew(s.devices.FS(), u.Data, s.state)
 	}

@@ -15,13 +15,19 @@ import (
 // atPeers says where the etcd is that a server waits for, while it has no cluster.
 const atPeers = "the servers of --peers"
 
+var errPeersAlone = block.Errorf(block.Invalid,
+	"--peers and --join-secrets must be given together; only a member of a cluster may have --peers alone")
+
 // formation checks --peers and the flags that go with it, and reads the secrets.
 func (u *UpConfig) formation() (f member.Formation, err error) {
 	switch {
 	case len(u.Peers) == 0 && u.JoinSecrets == "":
 		return f, nil
-	case len(u.Peers) == 0 || u.JoinSecrets == "":
-		return f, block.Errorf(block.Invalid, "--peers and --join-secrets must be given together")
+	case len(u.Peers) == 0, u.JoinSecrets == "" && daemon.Missing(filepath.Join(u.Data, enroll.MemberDir)):
+		return f, errPeersAlone
+	case u.JoinSecrets == "": // a member looks there for servers that have moved
+		f.Peers, err = bootstrap.ParsePeers(u.Peers)
+		return f, err
 	case u.InitialServers < 1 || u.InitialServers > enroll.MaxServers:
 		return f, block.Errorf(block.Invalid, "--initial-servers %d: use 1 to %d", u.InitialServers, enroll.MaxServers)
 	case u.Join != "" || u.Wire || u.Adopt != "":
@@ -41,6 +47,9 @@ func (u *UpConfig) formation() (f member.Formation, err error) {
 func (s *upServer) form(ctx context.Context) error {
 	if len(s.cfg.Peers) == 0 || s.member.Joined() || s.member.Elected() {
 		return nil
+	}
+	if s.cfg.JoinSecrets == "" {
+		return errPeersAlone
 	}
 	if !daemon.Missing(filepath.Join(s.cfg.Data, upName)) {
 		return block.Errorf(block.Denied,

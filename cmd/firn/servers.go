@@ -38,7 +38,7 @@ func newUp(c *term.Console) *cobra.Command {
 	f.StringVar(&cfg.Adopt, "adopt", "", "after --data was lost, go on with the raw devices of this `CLUSTER`")
 	term.FlagOnly(cmd, "adopt")
 	f.StringVar(&cfg.Join, "join", "", "join the cluster whose 'firn invite' has printed this `TOKEN`")
-	f.StringSliceVar(&cfg.Peers, "peers", nil, "form or join a cluster with the servers at these addresses or DNS names")
+	f.StringSliceVar(&cfg.Peers, "peers", nil, "form, join or find a cluster of the servers at these addresses or DNS names")
 	f.IntVar(&cfg.InitialServers, "initial-servers", cfg.InitialServers, "with --peers: how many servers a new cluster needs")
 	f.StringVar(&cfg.JoinSecrets, "join-secrets", "", "with --peers: `DIR` with the secrets named server, controller and node")
 	f.DurationVar(&cfg.StopWait, "stop-wait", 0, "when asked to stop, go on for up to this long while the cluster needs this server")

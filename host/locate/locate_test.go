@@ -16,6 +16,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/progress"
 )
@@ -113,10 +114,34 @@ func TestRenewal(t *testing.T) {
 	if find(t, s); renewed.Equal(old) || !renewed.Equal(running.Certificate()) {
 		t.Error("the certificate was not renewed exactly when it was due")
 	}
-	c.change(func() { c.expires = earlier })
-	join(t, s, c)
+	key, keyText, err := certs.NewKey()
+	check(t, err)
+	text, err := c.issuer.Issue(certs.Subject{Name: "client", Key: key.Public(), Expires: earlier, URI: old.URIs[0]})
+	check(t, err)
+	check(t, os.WriteFile(enroll.ProfileFiles(s.Enrolment()).Cert, append(text, keyText...), 0o600))
 	if _, err := s.Find(t.Context(), 0, progress.Discard); !errors.Is(err, enroll.ErrExpired) {
 		t.Errorf("an expired certificate: %v", err)
+	}
+}
+
+func TestServerWithAWrongClockReplacesNoCertificate(t *testing.T) {
+	c, s := newCluster(t, 1, 1), emptyMachine(t)
+	due, earlier := time.Unix(2, 0), time.Unix(1, 0)
+	c.change(func() { c.renew = due })
+	join(t, s, c)
+	running, err := enroll.Hold(s.Enrolment())
+	check(t, err)
+	good := running.Certificate()
+	for _, wrong := range []func(){func() { c.renew = earlier }, func() { c.renew, c.expires = due, earlier }} {
+		if c.change(wrong); running.Refresh(t.Context()) == nil {
+			t.Error("the renewal succeeds")
+		}
+	}
+	if _, err := s.Join(t.Context(), c.token()); err == nil {
+		t.Error("the join succeeds")
+	}
+	if next, err := enroll.Hold(s.Enrolment()); err != nil || !next.Certificate().Equal(good) {
+		t.Errorf("the certificate was replaced: %v", err)
 	}
 }
 

@@ -111,6 +111,10 @@ func (c *Certificates) read() error {
 			return block.Wrap(block.Invalid, err, "%s does not name %s, the address at which others reach this process",
 				c.files.Cert, c.host)
 		}
+		if leaf := pair.Leaf; c.config != nil && Current(c.config.Certificates[0].Leaf) && !Current(leaf) {
+			return block.Errorf(block.Invalid, "%s is only valid from %s to %s: check the clocks here and at its issuer",
+				c.files.Cert, leaf.NotBefore.Format(time.RFC3339), leaf.NotAfter.Format(time.RFC3339))
+		}
 		for _, use := range c.uses {
 			if err := allows(c.files.Cert, pair, config.RootCAs, use); err != nil {
 				return err
@@ -120,6 +124,12 @@ func (c *Certificates) read() error {
 	}
 	c.seen, c.config, c.authorities, c.creds = seen, config, authorities, c.newCreds(config)
 	return nil
+}
+
+// Current reports whether c is valid by this machine's clock.
+func Current(c *x509.Certificate) bool {
+	now := time.Now()
+	return !now.Before(c.NotBefore) && !now.After(c.NotAfter)
 }
 
 func names(leaf *x509.Certificate, host string) error {

@@ -251,3 +251,18 @@ func TestUses(t *testing.T) {
 		}
 	}
 }
+
+func TestExpiredCertificateReplacesNoGoodOne(t *testing.T) {
+	later := time.Now().Add(time.Hour)
+	s, files := newSigner(t, later), newFiles(t)
+	s.renew(files, later)
+	c := open(t, files)
+	good := c.Own().Leaf
+	s.renew(files, time.Unix(1, 0))
+	if !c.IsOwn(good) || c.Expiries()[0].Trouble == nil {
+		t.Errorf("in force: %+v", c.Expiries())
+	}
+	if Current(&x509.Certificate{NotBefore: later, NotAfter: later}) {
+		t.Error("a certificate counts before its start")
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"time"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
@@ -64,7 +65,7 @@ func Join(ctx context.Context, dir string, t Token) (p Profile, _ error) {
 				return err
 			}
 		}
-		g, err := obtain(func(q ClientRequest, a *ClientResponse) error {
+		g, err := obtain(t.Addr, time.Time{}, func(q ClientRequest, a *ClientResponse) error {
 			q.Claim, q.Name = string(claim), t.name
 			return t.Call(ctx, PathEnroll, q, a)
 		})
@@ -106,8 +107,14 @@ type grant struct {
 	pair []byte
 }
 
-// obtain asks for the certificate of a new key.
-func obtain(call func(ClientRequest, *ClientResponse) error) (g grant, _ error) {
+// WrongClock is the error for a new certificate that is worse than the one in use (M8).
+func WrongClock(server Address) error {
+	return block.Errorf(block.Unavailable,
+		"a certificate from the server at %s would be expired, or older than the one in use: set the clocks of both machines", server)
+}
+
+// obtain asks a server for the certificate of a new key. It must be valid now, and not due for renewal before due.
+func obtain(server Address, due time.Time, call func(ClientRequest, *ClientResponse) error) (g grant, _ error) {
 	key, keyText, err := certs.NewKey()
 	if err != nil {
 		return g, err
@@ -120,8 +127,16 @@ func obtain(call func(ClientRequest, *ClientResponse) error) (g grant, _ error) 
 		return g, err
 	}
 	g.pair = append([]byte(g.Certificate), keyText...)
-	if _, err := tls.X509KeyPair(g.pair, g.pair); err != nil {
+	pair, err := tls.X509KeyPair(g.pair, g.pair)
+	if err != nil {
 		return g, block.Wrap(block.Corrupt, err, "the certificate that the server has issued")
+	}
+	who, err := IdentityOf(pair.Leaf)
+	if err != nil {
+		return g, err
+	}
+	if !certs.Current(pair.Leaf) || who.Renew.Before(due) {
+		return g, WrongClock(server)
 	}
 	return g, nil
 }

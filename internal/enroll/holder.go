@@ -181,21 +181,21 @@ func (h *Holder) CheckRevoked(ctx context.Context) error {
 }
 
 // renew gets a client's certificate from any of servers.
-func (h *Holder) renew(ctx context.Context, servers []Server) (grant, error) {
+func (h *Holder) renew(ctx context.Context, servers []Server) (g grant, err error) {
 	caller := NewCaller(h.certificates.Config)
 	defer caller.Close()
-	g, err := obtain(func(q ClientRequest, a *ClientResponse) (err error) {
-		for _, s := range servers {
-			if err = caller.Call(ctx, s.Addr, PathRefresh, q, a); err == nil {
-				break
-			}
-		}
-		return err
-	})
-	if err != nil {
-		return grant{}, err
+	var due time.Time
+	if who, _ := IdentityOf(h.Certificate()); who.Role != RoleServer {
+		due = who.Renew
 	}
-	return g, nil
+	for _, s := range servers {
+		if g, err = obtain(s.Addr, due, func(q ClientRequest, a *ClientResponse) error {
+			return caller.Call(ctx, s.Addr, PathRefresh, q, a)
+		}); err == nil {
+			return g, nil
+		}
+	}
+	return grant{}, err
 }
 
 // Derive uses a server's profile to get that of a client with RoleAttach, and stores it in dir.

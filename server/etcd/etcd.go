@@ -60,6 +60,8 @@ type Server struct {
 	stopPeers func()
 	// doubt is nil until the member has been compared with the others.
 	doubt atomic.Pointer[error]
+	// detours lead to members that have moved, by their ids.
+	detours map[uint64]detour
 }
 
 // Etcd's quota and compaction. A volume is one small key. The only periodic writes are lease
@@ -213,6 +215,7 @@ func (e *Server) Close() {
 	if err := e.store.Close(); err != nil {
 		e.log.Warn("cannot close the client of the embedded etcd", "err", err)
 	}
+	stopDetours(e.detours)
 	e.etcd.Close() // a leader first hands over, for which it needs its peers
 	e.stopPeers()
 	e.file.Close()

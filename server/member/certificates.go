@@ -26,11 +26,13 @@ func (m *Member) serverFiles() certs.Files {
 	return f
 }
 
-// openCertificates brings the files up to date, and opens them. Each handshake asks the roster (M2).
-func (m *Member) openCertificates(f certs.Files) (*certs.Certificates, error) {
+// admitListed asks the roster (M2).
+func (m *Member) admitListed(c tls.ConnectionState) error { return m.state().Roster.AdmitsPeer(c) }
+
+// openCertificates brings the files up to date, and opens them. Each handshake calls admit.
+func (m *Member) openCertificates(f certs.Files, admit func(tls.ConnectionState) error) (*certs.Certificates, error) {
 	stale := m.writeProfile() // the old files may do
-	c, err := f.OpenVerifying("the cluster", tls.VersionTLS13,
-		func(c tls.ConnectionState) error { return m.state().Roster.AdmitsPeer(c) })
+	c, err := f.OpenVerifying("the cluster", tls.VersionTLS13, admit)
 	if err != nil {
 		return nil, errors.Join(stale, err)
 	}
@@ -46,12 +48,11 @@ func (a *admission) issuers() (servers, clients *certs.Issuer, err error) {
 
 // issue returns a certificate for this server, or for a client. A client does not choose its name, by which
 // grants and --nbd-allow go.
-func (m *Member) issue(s *savedState, who enroll.Identity, key crypto.PublicKey) ([]byte, error) {
+func (m *Member) issue(s *savedState, who enroll.Identity, key crypto.PublicKey, now time.Time) ([]byte, error) {
 	servers, clients, err := s.issuers()
 	if err != nil {
 		return nil, err
 	}
-	now := time.Now()
 	who.Renew = now.Add(m.cfg.CertLifetime / 3)
 	subject := certs.Subject{Name: cmp.Or(who.Name, enroll.ClientName(who.ID)), URI: who.URI(), Key: key,
 		Expires: now.Add(m.cfg.CertLifetime)}
@@ -68,7 +69,7 @@ func (m *Member) writeCertificate(s *savedState, who enroll.Identity) error {
 	if err != nil {
 		return err
 	}
-	text, err := m.issue(s, who, key.Public())
+	text, err := m.issue(s, who, key.Public(), notBeforeIssue(m.ownCertificate()))
 	if err != nil {
 		return err
 	}
@@ -104,16 +105,36 @@ func (m *Member) writeProfile() error {
 	return enroll.Profile{Cluster: s.Cluster, Roster: s.Roster, Self: s.Self.ID}.Save(m.dir)
 }
 
-func (m *Member) certificateFits(s *savedState) bool {
+// ownCertificate returns nil if the file cannot be used.
+func (m *Member) ownCertificate() *x509.Certificate {
 	f := m.serverFiles()
-	pair, err := tls.LoadX509KeyPair(f.Cert, f.Key)
-	if err != nil {
+	pair, _ := tls.LoadX509KeyPair(f.Cert, f.Key)
+	return pair.Leaf
+}
+
+// notBeforeIssue returns the time, or when c was issued if that is later. A clock that has gone back would otherwise
+// replace c by one that has expired for everybody else (M8).
+func notBeforeIssue(c *x509.Certificate) time.Time {
+	now := time.Now()
+	if c == nil {
+		return now
+	}
+	who, err := enroll.IdentityOf(c)
+	if issued := who.Renew.Add(-c.NotAfter.Sub(who.Renew) / 2); err == nil && issued.After(now) {
+		return issued
+	}
+	return now
+}
+
+func (m *Member) certificateFits(s *savedState) bool {
+	c := m.ownCertificate()
+	if c == nil {
 		return false
 	}
-	who, err := enroll.IdentityOf(pair.Leaf)
-	left := time.Until(who.Renew) // more than a lifetime if the clock was wrong then
+	who, err := enroll.IdentityOf(c)
+	left := who.Renew.Sub(notBeforeIssue(c)) // more than a lifetime if --cert-lifetime was lowered
 	return err == nil && who.Role == enroll.RoleServer && who.ID == s.Self.ID && who.Era == s.Roster.Era &&
-		left > 0 && left < m.cfg.CertLifetime && pair.Leaf.VerifyHostname(s.Self.Addr.Host()) == nil
+		left > 0 && left < m.cfg.CertLifetime && c.VerifyHostname(s.Self.Addr.Host()) == nil
 }
 
 // profileFor returns the contents of a client's profile, with a new certificate if the request has a key.
@@ -135,7 +156,11 @@ func (m *Member) profileFor(who enroll.Identity, q enroll.ClientRequest) (a enro
 	if err != nil {
 		return a, block.Wrap(block.Invalid, err, "the client's key")
 	}
-	text, err := m.issue(s, who, key)
+	now := time.Now()
+	if now.Add(m.cfg.CertLifetime / 3).Before(who.Renew) { // for clients of release 0.4.0, which take any certificate
+		return a, enroll.WrongClock(s.Self.Addr)
+	}
+	text, err := m.issue(s, who, key, now)
 	a.Certificate = string(text)
 	return a, err
 }

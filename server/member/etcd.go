@@ -121,7 +121,7 @@ func (m *Member) keepEtcd(ctx context.Context) error {
 	}
 	if i := slices.IndexFunc(peers, func(p meta.EtcdPeer) bool { return p.ID == id }); i >= 0 {
 		if peers[i].URL != url && !peers[i].Learner {
-			if err := m.store.MovePeer(ctx, id, url); err != nil {
+			if err := m.moveVoter(ctx, peers[i], peers); err != nil {
 				return err
 			}
 			peers[i].URL = url

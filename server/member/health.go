@@ -33,15 +33,18 @@ func (m *Member) Problems(others []*api.Problem) (out []*api.Problem) {
 			What: "a rescue has not finished", Remedy: "unless it still runs, run `firn rescue` again"})
 	}
 	for _, s := range m.servers() {
+		out = append(out, s.causes()...)
 		if !s.heard.up && time.Since(s.heard.worked) > helloTime {
 			out = append(out, &api.Problem{Code: api.ProblemServerDown, Severity: api.SeverityWarning,
 				What: fmt.Sprintf("%s does not answer at %s", s.Name(), s.Addr),
 				Remedy: fmt.Sprintf("start it; if it is gone for good, replace it with `firn server rm %s`, `firn invite` and `firn join`",
 					s.Name())})
 			if stuck {
-				out[len(out)-1].Remedy = "start it; if a majority is gone for good, see `firn rescue`"
+				out[len(out)-1].Remedy = "start it; if all addresses have changed, restart this server with the new ones in --peers; if a majority is gone for good, see `firn rescue`"
 			}
-			continue
+			if time.Since(s.heard.called) > checkedFor { // one that has lost its address still calls, and says so
+				continue
+			}
 		}
 		for _, trouble := range s.heard.Troubles {
 			out = append(out, &api.Problem{Code: api.ProblemServerTask, Severity: api.SeverityWarning,

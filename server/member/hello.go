@@ -18,8 +18,6 @@ import (
 const (
 	// helloTime is how long a server may take to answer before it counts as down.
 	helloTime = 3 * time.Second
-	// clockEvery is how often a server raises its clock. A copy of its folder that is older is recognized (M3).
-	clockEvery = 10 * time.Second
 )
 
 // hello is what servers tell each other every second, as request and as response. It needs no etcd.
@@ -30,9 +28,12 @@ type hello struct {
 	Roster  enroll.Roster  `json:"roster"`
 	// Asking means that the sender has not started yet, and may be a copy. Nothing that it says is recorded.
 	Asking bool `json:"asking,omitzero"`
-	// Clock is the sender's. In a response, Seen is the last one that it has heard from the caller's ID.
+	// Clock is the sender's for the server with the ID To, and Seen the highest that it has heard from that one.
+	To    string `json:"to,omitzero"`
 	Clock uint64 `json:"clock"`
 	Seen  uint64 `json:"seen,omitzero"`
+	// Time is the sender's time of day.
+	Time time.Time `json:"time,omitzero"`
 
 	Serving  bool        `json:"serving"`
 	Etcd     etcd.Status `json:"etcd"`
@@ -51,6 +52,13 @@ type peerState struct {
 	worked time.Time
 	// called is when it last greeted this server.
 	called time.Time
+	// clock is the highest that it has told this process, and checked when both clocks were last found right (M3).
+	clock   uint64
+	checked time.Time
+	oldCopy bool
+	// ahead is how far its time of day is ahead. expired means that the last greeting failed at a certificate's date.
+	ahead   time.Duration
+	expired bool
 }
 
 func (p peerState) lost() bool { return time.Since(p.worked) > lostAfter }
@@ -93,7 +101,7 @@ func (m *Member) servers() (out []serverView) {
 		if one.ID == s.Self.ID {
 			v.heard = peerState{hello: m.hello(), up: true, worked: time.Now()}
 		} else {
-			v.heard = m.peers.update(one.ID, func(*peerState) {})
+			v.heard = m.peers.get(one.ID)
 		}
 		if v.heard.Addr != "" {
 			v.Addr = v.heard.Addr
@@ -105,7 +113,7 @@ func (m *Member) servers() (out []serverView) {
 
 func (m *Member) hello() hello {
 	s := m.state()
-	h := hello{ID: s.Self.ID, Addr: s.Self.Addr, Version: m.cfg.Version, Roster: s.Roster, Clock: s.Clock,
+	h := hello{ID: s.Self.ID, Addr: s.Self.Addr, Version: m.cfg.Version, Roster: s.Roster, Time: time.Now(),
 		Serving: m.cfg.Host.Serving() == nil && !s.Fresh, Etcd: m.local.status(s.Roster.Etcd),
 		Stopping: stopStage(m.stopping.Load())}
 	if at := m.copied(); !at.IsZero() {
@@ -142,14 +150,17 @@ func (m *Member) greetAll(ctx context.Context) []serverView {
 			return nil
 		}
 		var theirs hello
+		mine := m.addressed(mine, s.ID)
 		err := p.caller.Call(limited, s.Addr, pathHello, mine, &theirs)
 		if err == nil {
 			m.adopt(theirs.Roster)
 		} else if ctx.Err() != nil {
 			return nil // that says nothing about the server
 		}
+		up := err == nil && theirs.ID == s.ID && m.compareClocks(theirs, mine.Seen)
 		m.peers.update(s.ID, func(p *peerState) {
-			if p.up = err == nil && theirs.ID == s.ID; p.up {
+			p.noteTime(theirs, err)
+			if p.up = up; p.up {
 				if p.hello = theirs; theirs.Etcd.Working {
 					p.worked = time.Now()
 				}
@@ -170,72 +181,21 @@ func (m *Member) answerHello(_ context.Context, who enroll.Identity, theirs hell
 	}
 	if !theirs.Asking {
 		m.adopt(theirs.Roster)
+	}
+	if m.compareClocks(theirs, m.seen(who.ID)) && !theirs.Asking {
 		m.peers.update(who.ID, func(p *peerState) { p.hello, p.called = theirs, time.Now() })
 	}
-	mine := m.hello()
-	mine.Seen = m.seen(who.ID)
-	return mine, nil
-}
-
-// seen returns the last clock that another server has told this one.
-func (m *Member) seen(id string) uint64 {
-	return cmp.Or(m.peers.update(id, func(*peerState) {}).Clock, m.state().Seen[id])
-}
-
-// checkOriginal asks the other servers, before anything starts, whether this one may run: it may have been removed,
-// or be a copy (M3). It also asks at its own former address.
-func (m *Member) checkOriginal(ctx context.Context) error {
-	c, err := m.openCertificates(m.serverFiles())
-	if err != nil {
-		return err
-	}
-	caller := enroll.NewCaller(c.Config)
-	defer caller.Close()
-	ctx, cancel := context.WithTimeout(ctx, helloTime)
-	defer cancel()
-	mine := m.hello()
-	mine.Asking = true
-	err = each(m.servers(), func(s serverView) error {
-		var theirs hello
-		if caller.Call(ctx, s.Addr, pathHello, mine, &theirs) != nil {
-			return nil
-		}
-		switch m.adopt(theirs.Roster); {
-		case theirs.ID == mine.ID:
-			return m.refused(fmt.Sprintf("is a copy of %s, which runs", s))
-		case theirs.Seen > mine.Clock:
-			return m.refused(fmt.Sprintf(
-				"is an old copy of %s, which has run since the copy was made (if the original is gone, run `firn server rm %[1]s` on another server)",
-				m.Self().Name()))
-		}
-		return nil
-	})
-	if why := m.state().Removed; why != "" {
-		return m.refused(why)
-	}
-	return err
+	return m.addressed(m.hello(), who.ID), nil
 }
 
 // keepFiles returns the task that raises the clock, renews the certificate, and follows the servers' addresses.
 func (m *Member) keepFiles() func(context.Context) error {
 	var raised time.Time
-	return func(context.Context) (err error) {
-		if time.Since(raised) >= clockEvery {
-			err = m.save(func(s *savedState) error {
-				s.Seen = map[string]uint64{}
-				for _, other := range s.Roster.Servers {
-					if other.ID != s.Self.ID {
-						s.Seen[other.ID] = m.seen(other.ID)
-					}
-				}
-				if len(s.Seen) > 0 {
-					s.Clock++
-				}
-				return nil
-			})
-			if err == nil {
-				raised = time.Now()
-			}
+	return func(context.Context) error {
+		raise := time.Since(raised) >= clockEvery
+		err := m.storeClocks(raise)
+		if raise && err == nil {
+			raised = time.Now()
 		}
 		return errors.Join(err, m.writeProfile(), m.followAddresses())
 	}

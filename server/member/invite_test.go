@@ -114,7 +114,7 @@ func TestWhatCertificatesOpen(t *testing.T) {
 	p := m.Ports()
 	as := func(who enroll.Identity) *tls.Config {
 		key, keyText, _ := certs.NewKey()
-		pair := must(tls.X509KeyPair(must(m.issue(m.state(), who, key.Public())), keyText))
+		pair := must(tls.X509KeyPair(must(m.issue(m.state(), who, key.Public(), time.Now())), keyText))
 		return &tls.Config{RootCAs: p.Servers.Config().RootCAs, ServerName: addr.Host(), NextProtos: []string{"h2"},
 			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }}
 	}

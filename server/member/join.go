@@ -58,6 +58,9 @@ func (m *Member) Join(ctx context.Context, t enroll.Token, address string) error
 
 // checkJoin tries all ports in both directions, and the object store.
 func (m *Member) checkJoin(ctx context.Context, t enroll.Token, q joinRequest) error {
+	if err := checkReachable(ctx, q.Addr, t.Addr); err != nil {
+		return err
+	}
 	listeners, err := listen(q.Addr, 1)
 	if err != nil {
 		return err

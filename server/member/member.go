@@ -1,6 +1,6 @@
 // Package member makes `firn up` one of several servers. It invites and admits machines, keeps the certificates
 // valid, and runs this server's member of etcd. The server whose member leads etcd chooses the voters, and finishes
-// removals. The rules are M1 to M7 in docs/internals/rules.md.
+// removals. The rules are M1 to M8 in docs/internals/rules.md.
 //
 // A single server has a Member too, which only runs an etcd without ports. Its first invitation turns it into a cluster
 // of one, while volumes stay in use.
@@ -19,6 +19,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control/grants"
 	"firn.io/firn/control/rescue"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/server/etcd"
@@ -105,7 +106,7 @@ type Member struct {
 // Open reads a server's state. It fails with kind Denied if the server was removed from its cluster.
 func Open(cfg Config) (*Member, error) {
 	m := &Member{cfg: cfg, log: cfg.Log, dir: filepath.Join(cfg.Data, enroll.MemberDir)}
-	s, err := loadState(m.dir)
+	s, err := loadState(m.dir, m.log)
 	if err != nil {
 		return nil, err
 	}
@@ -185,6 +186,9 @@ func (m *Member) activate(listeners []net.Listener) error {
 		return err
 	}
 	m.ports.Store(p)
+	if err := address.Doubt(m.life, m.Self().Addr.Host()); err != nil {
+		m.log.Warn("other servers may not always reach this one", "err", err)
+	}
 	if err := m.followAddresses(); err != nil {
 		return err
 	}
@@ -194,6 +198,8 @@ func (m *Member) activate(listeners []net.Listener) error {
 	_ = keepFiles(m.life) // repeated and reported below
 	m.serveMembership(p)
 	m.repeat("greet the other servers", func(ctx context.Context) error { m.greetAll(ctx); return nil })
+	m.repeat("follow the servers that have moved", m.findMoved)
+	m.repeat("use its address", m.checkOwnAddress)
 	m.repeat("store its state and renew its certificate", keepFiles)
 	m.repeat("run its member of etcd", m.keepEtcd)
 	m.repeat("trust its member of etcd", m.doubtEtcd)

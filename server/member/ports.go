@@ -69,11 +69,15 @@ func (m *Member) openPorts(listeners []net.Listener) (p *Ports, err error) {
 	}
 	p = &Ports{listeners: listeners[:enroll.PortNode],
 		authorities: enroll.Authorities{Servers: servers.Certificate(), Clients: clients.Certificate()}}
-	if p.Servers, err = m.openCertificates(m.serverFiles()); err != nil {
+	if p.Servers, err = m.openCertificates(m.serverFiles(), m.admitChecked); err != nil {
 		return nil, err
 	}
-	p.caller = enroll.NewCaller(p.Servers.Config)
-	p.Anyone, err = m.openCertificates(enroll.ProfileFiles(m.dir))
+	greeting, err := m.openCertificates(m.serverFiles(), m.admitListed)
+	if err != nil {
+		return nil, err
+	}
+	p.caller = enroll.NewCaller(greeting.Config)
+	p.Anyone, err = m.openCertificates(enroll.ProfileFiles(m.dir), m.admitListed)
 	return p, err
 }
 

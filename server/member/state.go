@@ -2,6 +2,8 @@ package member
 
 import (
 	"encoding/json"
+	"errors"
+	"log/slog"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -14,6 +16,8 @@ import (
 // The files of a server, beside those of its profile.
 const (
 	stateFile = "server.json"
+	// spareFile repeats stateFile. No backup could stand in for that, since its clocks would be old (M3).
+	spareFile = "server-spare.json"
 	// serversCAFile has only the authority of the servers. Nodes and etcd trust no other.
 	serversCAFile = "servers-ca.pem"
 	copyFile      = "etcd-copy.json.gz"
@@ -55,8 +59,9 @@ type savedState struct {
 	Fresh bool `json:"fresh,omitzero"`
 	// Removed says why this server never runs again.
 	Removed string `json:"removed,omitzero"`
-	// Clock rises while the server runs. Seen has the clocks of the others, by ID (M3).
+	// Clock rises while the server runs. Told has its value for each other server, and Seen theirs, by ID (M3).
 	Clock uint64            `json:"clock"`
+	Told  map[string]uint64 `json:"told,omitempty"`
 	Seen  map[string]uint64 `json:"seen,omitempty"`
 	// Invitations are those that this server has issued.
 	Invitations []invitation `json:"invitations,omitempty"`
@@ -67,22 +72,40 @@ func (s *savedState) admit(a admission) {
 	s.admission, s.Claim, s.Founder, s.Elected = a, "", "", false
 }
 
-func loadState(dir string) (s savedState, _ error) {
-	path := filepath.Join(dir, stateFile)
+// WithoutState says what to do about a member that has lost its state.
+const WithoutState = "unless this is the cluster's only server, a backup of it is too old: run `firn server rm` on another server (`firn rescue` if no majority is left), move this data folder and the contents of each --disk away, and join anew"
+
+// loadState returns the empty state if the folder has none.
+func loadState(dir string, log *slog.Logger) (savedState, error) {
+	s, err := readState(filepath.Join(dir, stateFile))
+	spare, spareErr := readState(filepath.Join(dir, spareFile))
+	switch {
+	case errors.Is(err, block.Unsupported):
+	case spareErr == nil && (err != nil || spare.Self.ID == s.Self.ID && spare.Clock > s.Clock):
+		log.Warn("server.json is damaged, missing or old; its spare is used", "folder", dir, "err", err)
+		return spare, nil
+	case err != nil && block.KindOf(err) == block.NotFound:
+		return s, nil
+	}
+	return s, err
+}
+
+func readState(path string) (s savedState, _ error) {
 	text, err := vfs.ReadFile(vfs.NewOS(), path, maxStateBytes)
 	if err != nil {
-		if block.KindOf(err) == block.NotFound {
-			err = nil
-		}
 		return s, err
 	}
-	if err := json.Unmarshal(text, &s); err != nil {
-		return s, block.Errorf(block.Corrupt,
-			"%s is damaged (%v): put it back from a copy, or replace this server with `firn server rm` and `firn join`",
-			path, err)
-	}
-	if s.Format > stateFormat {
+	switch err = json.Unmarshal(text, &s); {
+	case s.Format > stateFormat:
 		return s, block.Errorf(block.Unsupported, "%s was written by a newer firn (format %d)", path, s.Format)
+	case err != nil:
+	case s.Format == 0:
+		err = errors.New("it names no format")
+	case s.Self.ID != "" && s.Removed == "":
+		_, _, err = s.issuers()
+	}
+	if err != nil {
+		return s, block.Errorf(block.Corrupt, "%s is damaged (%v), and has no spare; %s", path, err, WithoutState)
 	}
 	return s, nil
 }
@@ -100,13 +123,18 @@ func (m *Member) save(change func(*savedState) error) error {
 		return err
 	}
 	text, err := json.MarshalIndent(s, "", "  ")
-	if err == nil {
-		err = m.write(stateFile, append(text, '\n'))
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		m.current.Store(&s)
+	text = append(text, '\n')
+	if err := m.write(stateFile, text); err != nil {
+		return err
 	}
-	return err
+	if m.write(spareFile, text) != nil { // a full file system must not prevent a restart
+		_ = vfs.NewOS().Remove(filepath.Join(m.dir, spareFile)) // if it stays, its clocks show that it is old
+	}
+	m.current.Store(&s)
+	return nil
 }
 
 // write durably replaces a file, unless it has that content: a full file system must not prevent a restart.

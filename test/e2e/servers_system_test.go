@@ -36,7 +36,7 @@ func TestAllServersAreExchanged(t *testing.T) {
 	if err := a.server.Stop(); err != nil {
 		t.Errorf("the server that left: %v", err)
 	}
-	if strings.Contains(a.run("cat", "firn-data/member/server.json"), "PRIVATE KEY") {
+	if strings.Contains(a.run("sh", "-c", "cat firn-data/member/server*.json"), "PRIVATE KEY") {
 		t.Error("the server that left has kept the authority's key")
 	}
 	a.launch().stopsForGood("was removed")

@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cmd/firn/await"
 	"firn.io/firn/cmd/firn/term"
 	"firn.io/firn/host/locate"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/textfmt"
@@ -49,6 +50,7 @@ this server's ports 7440 to 7445. Volumes stay in use.`,
 			} else if req.Name+req.Grant+req.Pattern != "" {
 				return block.Errorf(block.Unsupported, "this server gives clients no names or roles: upgrade it")
 			}
+			warnOfAddress(cmd.Context(), r, v.Address)
 			r.Notice("within an hour, run `firn join` with this invitation on a machine that reaches " + v.Address + ":")
 			return r.Print(JSON(v), func(w io.Writer) { fmt.Fprintln(w, v.Token) })
 		},
@@ -111,6 +113,7 @@ A new server must run already, as the package's service does, and have no volume
 			}); err != nil {
 				return err
 			}
+			warnOfAddress(ctx, r, s.Address)
 			return printServer(r, s, "is a member of the cluster; `firn health` says whether volumes need more replicas")
 		},
 	}
@@ -121,6 +124,12 @@ A new server must run already, as the package's service does, and have no volume
 	cmd.Flags().StringVar(&by.Name, "name", "", "with --peers: the node's name in grants (default: its host name)")
 	term.FlagOnly(cmd, "secret-file") // the setting of that name is a CHAP secret
 	return cmd
+}
+
+func warnOfAddress(ctx context.Context, r *term.Remote, server string) {
+	if err := address.Doubt(ctx, enroll.Address(server).Host()); err != nil {
+		r.Warn(err.Error())
+	}
 }
 
 func printServer(r *term.Remote, s *api.Server, what string) error {

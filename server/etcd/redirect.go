@@ -1,0 +1,50 @@
+package etcd
+
+import (
+	"slices"
+
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+	stats "go.etcd.io/etcd/server/v3/etcdserver/api/v2stats"
+
+	"firn.io/firn/internal/enroll"
+)
+
+// detour receives the messages of a member that is not where etcd lists it. A member sends on streams that the
+// receiver has opened, so two members that both have a detour reach each other. Only snapshots need the listed address.
+type detour struct {
+	to        enroll.Address
+	transport *rafthttp.Transport
+}
+
+// Redirect connects to other members at these addresses, by their ids, for as long as etcd lists them elsewhere. Call
+// it regularly, but not concurrently.
+func (e *Server) Redirect(to map[uint64]enroll.Address) error {
+	s, old := e.etcd.Server, e.detours
+	e.detours = map[uint64]detour{}
+	defer stopDetours(old)
+	for _, m := range s.Cluster().Members() {
+		id := uint64(m.ID)
+		switch addr := to[id]; {
+		case addr == "", m.ID == s.MemberID(), slices.Contains(m.PeerURLs, PeerURL(addr)):
+		case old[id].to == addr:
+			e.detours[id] = old[id]
+			delete(old, id)
+		default:
+			t := &rafthttp.Transport{Logger: s.Logger(), TLSInfo: s.Cfg.PeerTLSInfo, DialTimeout: enroll.DialTime,
+				ID: s.MemberID(), URLs: s.Cfg.PeerURLs, ClusterID: s.Cluster().ID(), Raft: s,
+				ServerStats: stats.NewServerStats("", ""), LeaderStats: stats.NewLeaderStats(s.Logger(), "")}
+			if err := t.Start(); err != nil {
+				return err
+			}
+			t.AddPeer(m.ID, []string{PeerURL(addr)})
+			e.detours[id] = detour{addr, t}
+		}
+	}
+	return nil
+}
+
+func stopDetours(all map[uint64]detour) {
+	for _, d := range all {
+		d.transport.Stop()
+	}
+}
