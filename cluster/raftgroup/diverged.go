@@ -9,6 +9,7 @@ import (
 
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/wire"
+	"firn.io/firn/internal/block"
 )
 
 // ErrDiverged halts a replica that has committed entries which its leader lacks (C10). Raft rules that out, unless a
@@ -50,7 +51,7 @@ func (g *Group) contradicts(index, term uint64) bool {
 	return ok && term > own
 }
 
-// repeated returns the last command of an append that is applied here and still in the log, or nil. A member that was
+// repeated returns the last command of an append whose index and term the log has, or nil. A member that was
 // rolled back may elect a second leader in one term, and then only the commands tell the two logs apart. Reading one
 // back holds up the group, so one match is enough for each leader.
 func (g *Group) repeated(a inboundMessage) (last *pb.Entry) {
@@ -58,11 +59,51 @@ func (g *Group) repeated(a inboundMessage) (last *pb.Entry) {
 		return nil
 	}
 	for _, e := range a.GetEntries() {
-		if i := e.GetIndex(); i <= g.applied.Index && i >= g.cfg.Log.FirstIndex() && len(e.GetData()) > 0 {
+		i := e.GetIndex()
+		if i > g.lastIndex() {
+			break
+		}
+		if g.logs(i, e.GetTerm()) && i <= g.cfg.Log.Durable() && len(e.GetData()) > 0 {
 			last = e
 		}
 	}
 	return last
+}
+
+func (g *Group) logs(index, term uint64) bool {
+	own, ok := g.term(index)
+	return ok && own == term && index >= g.cfg.Log.FirstIndex()
+}
+
+// overlap makes a leader resume one entry before the end of a follower's log, so that there is one to compare.
+func (g *Group) overlap(response *pb.Message) {
+	hint := response.GetRejectHint()
+	if !response.GetReject() || !g.Leading() || response.GetTerm() != g.hard.Term || !g.logs(hint, response.GetLogTerm()) {
+		return
+	}
+	if f := g.followerOf(block.ReplicaID(response.GetFrom())); f != nil {
+		f.overlap, response.RejectHint = hint, new(hint-1)
+	}
+}
+
+// skipOverlap goes on without the comparison if the leader cannot read that entry. The follower has said that it has it.
+func (g *Group) skipOverlap(unreadable uint64) {
+	for _, f := range g.followers {
+		if f.overlap == unreadable {
+			f.overlap = 0
+			g.forget(f)
+			g.step(&pb.Message{Type: pb.MsgAppResp.Enum(), From: new(uint64(f.replica)), To: new(uint64(g.cfg.Replica)),
+				Term: new(g.hard.Term), Index: &unreadable})
+		}
+	}
+}
+
+// withoutCommitted cuts an overlap off again. Raft would ignore the whole append.
+func (g *Group) withoutCommitted(m *pb.Message) *pb.Message {
+	if from := m.GetIndex(); from < g.commit && g.commit-from < uint64(len(m.GetEntries())) {
+		_, m = cutAppend(m, int(g.commit-from))
+	}
+	return m
 }
 
 // differsFrom reports whether the log has another command under the index and term of e. It blocks.

@@ -12,14 +12,15 @@ import (
 // Node 3 misses writes, and then goes on with an old copy of node 2. Node 1 returns with the only copy (C10).
 func TestDivergedReplicaHalts(t *testing.T) {
 	for name, x := range map[string]struct {
-		sameTerm, truncated bool
-		later               int // writes of the other two
+		sameTerm, truncated, reelected bool
+		later                          int // writes of the other two
 	}{
 		"shorter log":            {},
 		"longer log":             {later: 20},
 		"truncated here":         {truncated: true},
 		"same term, shorter log": {sameTerm: true},
 		"same term, longer log":  {sameTerm: true, later: 20},
+		"same term, next leader": {sameTerm: true, later: 20, reelected: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 25, 3, 1, raftgroup.Limits{})
@@ -58,12 +59,17 @@ func TestDivergedReplicaHalts(t *testing.T) {
 			if now := write(behind, x.later); (now == term) != x.sameTerm {
 				t.Fatalf("the terms are %d and %d", term, now)
 			}
+			if x.reelected {
+				behind.crash()
+				behind.start()
+				c.elect(1)
+			}
 			good.start()
 			c.until("a halt", 5*time.Second, func() bool { return len(good.failed) > 0 })
 			if !errors.Is(good.failed[0], raftgroup.ErrDiverged) || good.states[1].sum != had.sum {
 				t.Errorf("it halted with %v at %v, and had %v", good.failed[0], good.states[1].applied, had.applied)
 			}
-			c.ok(c.propose(behind, 1, 1))
+			c.ok(c.propose(c.elect(1), 1, 1))
 		})
 	}
 }

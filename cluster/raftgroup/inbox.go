@@ -25,7 +25,7 @@ type inboundMessage struct {
 	withPayload []bool // one value per entry
 	msg         transport.Message
 	damaged     uint64 // the first entry whose payload fails its checksums, or 0
-	differs     uint64 // an entry that is applied here with another command, or 0
+	differs     uint64 // an entry that the log has with another command, or 0
 }
 
 // maxArrivals bounds the messages that a group queues while an earlier message's checksums are being
@@ -130,11 +130,13 @@ func (g *Group) take(a inboundMessage) {
 				"err", err)
 			return
 		}
+		a.Message = g.withoutCommitted(a.Message)
 	case pb.MsgAppResp:
 		a.msg.Release()
 		if g.disowns(a) {
 			return
 		}
+		g.overlap(a.Message)
 		g.acknowledged(a.Message)
 	case pb.MsgSnap:
 		a.msg.Release()

@@ -48,6 +48,8 @@ type followerQueue struct {
 	// offered is the tick at which the leader offered this member a copy of the state, because its
 	// log no longer has the entries that the member needs. It is 0 if there was no offer.
 	offered uint64
+	// overlap is an entry that the member has, and is sent again to compare it; or 0.
+	overlap uint64
 }
 
 type sentAppend struct {

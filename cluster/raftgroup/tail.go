@@ -258,6 +258,7 @@ func (g *Group) loaded(lo uint64, ents []LogEntry, err error) {
 			h.cfg.Log.Warn("cannot read the log for a follower", "group", g.cfg.Group, "err", err)
 		}
 		g.readError = err
+		g.skipOverlap(lo)
 		if block.KindOf(err) == block.Corrupt {
 			g.leadWithout(lo)
 		}

@@ -27,7 +27,7 @@ func (s serverView) causes() []*api.Problem {
 	switch h := s.heard; {
 	case h.oldCopy:
 		p.Code, p.What = api.ProblemServerOldCopy, fmt.Sprintf("%s was started from an old copy, and is refused", s)
-		p.Remedy = fmt.Sprintf("start the original and all other servers; if the original is gone, replace it with `firn server rm %s`, `firn invite` and `firn join`",
+		p.Remedy = fmt.Sprintf("start the original and all other servers, and read `firn health` on each, in case the copy has served old data; if the original is gone, replace it with `firn server rm %s`, `firn invite` and `firn join`",
 			s.Name())
 	case h.expired:
 		p.What = fmt.Sprintf("%s and this server cannot connect: one finds the other's certificate expired", s)
