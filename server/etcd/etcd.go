@@ -62,6 +62,8 @@ type Server struct {
 	doubt atomic.Pointer[error]
 	// detours lead to members that have moved, by their ids.
 	detours map[uint64]detour
+	// ignored has the names last given to Ignore.
+	ignored []string
 }
 
 // Etcd's quota and compaction. A volume is one small key. The only periodic writes are lease

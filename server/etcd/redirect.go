@@ -43,6 +43,20 @@ func (e *Server) Redirect(to map[uint64]enroll.Address) error {
 	return nil
 }
 
+// Ignore drops the messages to and from the members with these names, until the next call. Unlike Peers.TLS, it also
+// covers the connections that etcd makes itself. Do not call it concurrently.
+func (e *Server) Ignore(names []string) {
+	s := e.etcd.Server
+	for _, m := range s.Cluster().Members() {
+		if slices.Contains(names, m.Name) {
+			s.CutPeer(m.ID)
+		} else if slices.Contains(e.ignored, m.Name) {
+			s.MendPeer(m.ID)
+		}
+	}
+	e.ignored = names
+}
+
 func stopDetours(all map[uint64]detour) {
 	for _, d := range all {
 		d.transport.Stop()

@@ -117,6 +117,16 @@ func (m *Member) admitChecked(c tls.ConnectionState) error {
 		"server-%d has not greeted this server lately, or is an old copy: see `firn health`", who.Number)
 }
 
+// oldCopies names the servers that are known as old copies. One with release 0.4.0 neither ends nor refuses connections.
+func (m *Member) oldCopies() (names []string) {
+	for _, s := range m.state().Roster.Servers {
+		if m.peers.get(s.ID).oldCopy {
+			names = append(names, s.Name())
+		}
+	}
+	return names
+}
+
 // checkOriginal asks the other servers, before anything starts, whether this one may run: it may have been removed,
 // or be a copy. It also asks at its own former address.
 func (m *Member) checkOriginal(ctx context.Context) error {

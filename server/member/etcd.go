@@ -75,9 +75,13 @@ func (m *Member) etcdDir(of uint64) string {
 
 func (m *Member) startEtcd(of uint64, members []meta.EtcdPeer) (*etcd.Server, error) {
 	p, self := m.Ports(), m.Self()
-	return etcd.Start(etcd.Config{Dir: m.etcdDir(of), Log: m.log, Failed: func(error) {}, // keepEtcd notices
+	e, err := etcd.Start(etcd.Config{Dir: m.etcdDir(of), Log: m.log, Failed: func(error) {}, // keepEtcd notices
 		Peers: &etcd.Peers{Name: self.Name(), Addr: self.Addr, Files: m.serverFiles(), TLS: p.Servers,
 			Client: p.listeners[enroll.PortEtcd], Peer: p.listeners[enroll.PortEtcdPeer], Members: members}})
+	if err == nil {
+		e.Ignore(m.oldCopies())
+	}
+	return e, err
 }
 
 // peerOf reports whether a member of etcd is that of the server.

@@ -24,7 +24,10 @@ func (m *Member) findMoved(ctx context.Context) error {
 	for _, s := range m.servers() {
 		at[s.heard.Etcd.ID] = s.Addr
 	}
-	err := m.local.use(m.state().Roster.Etcd, func(e *etcd.Server) error { return e.Redirect(at) })
+	err := m.local.use(m.state().Roster.Etcd, func(e *etcd.Server) error {
+		e.Ignore(m.oldCopies())
+		return e.Redirect(at)
+	})
 	if errors.Is(err, block.Unavailable) {
 		return nil // keepEtcd reports that
 	}

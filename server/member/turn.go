@@ -89,7 +89,7 @@ func (m *Member) greetAfterClaim(ctx context.Context) []serverView {
 		if s := &all[i]; s.ID != mine.ID {
 			calls.Go(func() {
 				var theirs hello
-				err := m.Ports().caller.Call(ctx, s.Addr, pathHello, mine, &theirs)
+				err := m.Ports().caller.Call(ctx, s.Addr, pathHello, m.addressed(mine, s.ID), &theirs)
 				if s.heard.up = err == nil && theirs.ID == s.ID; s.heard.up {
 					s.heard.hello = theirs
 				}
