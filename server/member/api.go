@@ -178,7 +178,7 @@ func (a serversAPI) CanStop(ctx context.Context, r *api.CanStopRequest) (*api.Se
 	all := a.m.greetAll(ctx)
 	s, err := a.find(ctx, all, r.Name)
 	if err == nil && len(all) > 1 {
-		err = a.m.checkMajorityWithout(ctx, all, s)
+		err = cmp.Or(a.m.checkMajorityWithout(ctx, all, s), checkRoomWithout(all, s))
 	}
 	if err == nil {
 		err = a.m.cfg.Host.CanStop(ctx, s.NodeIDs())

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -71,7 +72,7 @@ func (m *Member) checkTurn(ctx context.Context) error {
 		without = append(without, s.NodeIDs()...)
 	}
 	if len(all) >= fullVoters { // with fewer, no waiting gives etcd another voter
-		if err := m.checkMajorityWithout(ctx, all, self); err != nil {
+		if err := cmp.Or(m.checkMajorityWithout(ctx, all, self), checkRoomWithout(all, self)); err != nil {
 			return err
 		}
 	}
