@@ -3,6 +3,7 @@ package control
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -272,10 +273,40 @@ func (c *replicaCountPlan) surplus(g meta.GroupMeta, keep int, held map[block.Di
 
 // planReplicas checks that v, which had the number was, can get its number of replicas. It fills in plan.
 func (s *Server) planReplicas(ctx context.Context, v meta.VolumeMeta, was int, plan *api.VolumePlan) error {
-	c, err := s.recount(ctx, v)
-	if err != nil {
-		return err
+	for begun := time.Now(); ; plan.Reset() {
+		c, err := s.recount(ctx, v)
+		if err != nil {
+			return err
+		}
+		err = s.checkRecount(ctx, c, was, plan)
+		if v.Replicas <= was || !errors.Is(err, block.Unavailable) ||
+			time.Since(begun) > newNodeTime || c.candidates() < v.Replicas {
+			return err
+		}
+		select {
+		case <-time.After(settlePause):
+		case <-ctx.Done():
+			return err
+		}
 	}
+}
+
+// newNodeTime is how long more replicas wait for nodes that are alive, but have not answered yet. One that has just
+// joined is in the catalog before all gateways have connected to it.
+const newNodeTime = 15 * time.Second
+
+// candidates returns the number of nodes that are alive, and may take replicas.
+func (c *replicaCountPlan) candidates() (count int) {
+	for _, n := range c.nodes {
+		if n.Alive && !n.Draining {
+			count++
+		}
+	}
+	return count
+}
+
+func (s *Server) checkRecount(ctx context.Context, c *replicaCountPlan, was int, plan *api.VolumePlan) (err error) {
+	v := c.v
 	c.weaker(plan)
 	if clone := c.demands[v.ID]; v.Replicas < was && clone.Replicas > v.Replicas {
 		var name []string
