@@ -197,7 +197,8 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 // ServeAlso serves the API on a further listener, after Serve. door is as in Config.
 func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error)) (stop func()) {
 	door.Guard, door.Store = s.guard, s.store
-	unary := []grpc.UnaryServerInterceptor{api.KeepKinds, door.Unary, peers.Addressed(s.id), s.answerRepeats}
+	unary := []grpc.UnaryServerInterceptor{api.KeepKinds, door.Unary, peers.Addressed(s.id), s.answerRepeats,
+		asCommand}
 	if door.Listener == permit.OfHTTP {
 		unary = append(unary, s.shareLists)
 	}
@@ -243,6 +244,11 @@ func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error))
 		server.Stop()
 		running.Wait()
 	}
+}
+
+// asCommand is an interceptor that lets a call outlast an election of etcd once it has changed something.
+func asCommand(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	return handle(meta.AsCommand(ctx), request)
 }
 
 // streamed turns a unary interceptor into a stream interceptor. The unary one must not use its request.

@@ -61,6 +61,7 @@ func (kv KV) isDamaged() bool {
 	case kv.sum != unchecked:
 		return kv.sum == damaged
 	case !kv.Exists(), kv.Lease != 0, kv.Key == quotaTurnKey, strings.HasPrefix(kv.Key, NamesPrefix):
+	case strings.HasPrefix(kv.Key, receiptsPrefix): // it matters only for seconds
 	case kv.Key == GroupCounterKey:
 		_, err = DecodeCounter(kv)
 	case strings.HasPrefix(kv.Key, VolumesPrefix):

@@ -64,7 +64,8 @@ type Etcd struct {
 	best    atomic.Pointer[clientv3.Client]    // the member that answered last: see callMembers
 	names   etcdNames
 	// managed means that Firn's servers run this etcd themselves.
-	managed bool
+	managed  bool
+	guidance atomic.Pointer[Guidance]
 	// calls is held for reading during requests, so that SetEndpoints can wait for those to an embedded etcd.
 	calls sync.RWMutex
 
@@ -119,6 +120,7 @@ func WrapEtcd(client *clientv3.Client, names string) *Etcd {
 func newEtcd(names string) *Etcd {
 	e := &Etcd{}
 	e.names.Store(&names)
+	e.Guide(Guidance{})
 	e.members.Store(new([]*clientv3.Client))
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	return e
@@ -149,15 +151,24 @@ func (e *Etcd) fail(outer context.Context, err error, what string) error {
 			"etcd at %s answers nothing, because its members disagree about their data: `firn health` says what to do",
 			&e.names)
 	}
-	if e.managed && !e.embedded() {
-		return block.Errorf(block.Unavailable,
-			"etcd has no majority that answers: start the servers that `firn server ls` shows as down, or see `firn rescue` if they are gone for good")
+	if errors.Is(err, errUnsettled) || hasChanged(outer) {
+		return block.Wrap(block.Unavailable, e.silence(err), "the change may have taken effect")
+	}
+	return e.silence(err)
+}
+
+// silence explains why etcd has not answered.
+func (e *Etcd) silence(err error) error {
+	if g := e.guidance.Load(); g.MajorityDown {
+		return block.Errorf(block.Unavailable, "etcd has no majority that answers: %s", g.Remedy())
+	} else if e.managed && !e.embedded() {
+		return block.Errorf(block.Unavailable, "etcd does not answer in time: %s", g.Remedy())
 	}
 	if errors.Is(err, rpctypes.ErrNoLeader) {
 		return block.Errorf(block.Unavailable,
 			"etcd at %s has no leader: start its members that are down, and check the network between them; attached volumes keep working, the rest waits", &e.names)
 	}
-	if errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errUnsettled) {
 		return block.Errorf(block.Unavailable,
 			"etcd at %s does not answer in time; start it, or check the network to it: attached volumes keep working, the rest waits", &e.names)
 	}
@@ -176,7 +187,7 @@ func (e *Etcd) Get(ctx context.Context, key string) (KV, error) {
 // get reads a range from the member that answers first. It also returns that member.
 func (e *Etcd) get(ctx context.Context, key string,
 	opts ...clientv3.OpOption) (*clientv3.GetResponse, *clientv3.Client, error) {
-	return callMembers(ctx, e, etcdCallTime, func(ctx context.Context, c *clientv3.Client) (*clientv3.GetResponse,
+	return callMembers(ctx, e, callTime(ctx), func(ctx context.Context, c *clientv3.Client) (*clientv3.GetResponse,
 		error) {
 		return c.Get(ctx, key, opts...)
 	})
@@ -263,40 +274,70 @@ func (e *Etcd) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	if err := t.check(); err != nil {
 		return TxnResult{}, err
 	}
-	c, cancel := context.WithTimeout(ctx, etcdCallTime)
+	c, cancel := context.WithTimeout(ctx, etcdSettleTime)
 	defer cancel()
 	r, err := e.commit(c, &t)
-	for errors.Is(err, rpctypes.ErrNoLeader) && c.Err() == nil { // the transaction did not run, so retry
+	for errors.Is(err, errNotWritten) && c.Err() == nil {
 		r, err = e.commit(c, &t)
 	}
 	if err != nil {
 		return TxnResult{}, e.fail(ctx, err, "change the metadata")
 	}
+	if slices.ContainsFunc(t.branch(r.Succeeded), Op.changes) {
+		noteChange(ctx)
+	}
+	return r, nil
+}
+
+func resultOf(t *Txn, r *clientv3.TxnResponse) TxnResult {
 	out := TxnResult{Succeeded: r.Succeeded, Revision: Revision(r.Header.Revision)}
 	for i, op := range t.branch(r.Succeeded) {
 		if op.kind == opRead {
 			out.Read = append(out.Read, fromRange(op.key, (*clientv3.GetResponse)(r.Responses[i].GetResponseRange())))
 		}
 	}
-	return out, nil
+	return out
 }
 
 // commit first runs the transaction with its reads only, and sends the writes only if the chosen branch has
 // any. This is because an etcd that is out of space refuses any transaction that contains a Put, even in the
 // branch that does not run. The writes are sent only once, to the member that has just answered.
-func (e *Etcd) commit(ctx context.Context, t *Txn) (*clientv3.TxnResponse, error) {
-	try := func(ctx context.Context, member *clientv3.Client,
-		ops func([]Op) []clientv3.Op) (*clientv3.TxnResponse, error) {
-		return member.Txn(ctx).If(etcdConds(t.If)...).Then(ops(t.Then)...).Else(ops(t.Else)...).Commit()
+func (e *Etcd) commit(ctx context.Context, t *Txn) (TxnResult, error) {
+	reads, receipt := etcdReads(t.Then), e.newReceipt(t)
+	if receipt != nil {
+		reads = append(reads, clientv3.OpGet(receipt.key))
 	}
-	r, member, err := callMembers(ctx, e, etcdCallTime,
+	limited, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), callTime(ctx))
+	defer cancel()
+	r, member, err := callMembers(ctx, e, callTime(ctx),
 		func(ctx context.Context, member *clientv3.Client) (*clientv3.TxnResponse, error) {
-			return try(ctx, member, etcdReads)
+			return member.Txn(ctx).If(etcdConds(t.If)...).Then(reads...).Else(etcdReads(t.Else)...).Commit()
 		})
-	if err != nil || !slices.ContainsFunc(t.branch(r.Succeeded), Op.changes) {
-		return r, err
+	switch {
+	case err != nil:
+		return TxnResult{}, err
+	case !slices.ContainsFunc(t.branch(r.Succeeded), Op.changes):
+		return resultOf(t, r), nil
+	case r.Succeeded && receipt != nil:
+		for _, kv := range r.Responses[len(reads)-1].GetResponseRange().Kvs {
+			receipt.modified, receipt.version = kv.ModRevision, kv.Version
+		}
+		// A full etcd takes no receipt, but it takes deletions.
+		if out, err := e.writeWithReceipt(ctx, member, t, receipt); !errors.Is(err, rpctypes.ErrNoSpace) ||
+			slices.ContainsFunc(t.Then, func(op Op) bool { return op.kind == opPut }) {
+			return out, err
+		}
 	}
-	return try(clientv3.WithRequireLeader(ctx), member, etcdOps)
+	r, err = member.Txn(limited).If(etcdConds(t.If)...).Then(etcdOps(t.Then)...).Else(etcdOps(t.Else)...).Commit()
+	switch {
+	case err == nil:
+		return resultOf(t, r), nil
+	case errors.Is(err, rpctypes.ErrNoLeader):
+		err = errors.Join(errNotWritten, err)
+	case !definite(err):
+		err = errors.Join(errUnsettled, err)
+	}
+	return TxnResult{}, err
 }
 
 func etcdConds(conds []Cond) []clientv3.Cmp {
@@ -351,6 +392,10 @@ func (e *Etcd) Grant(ctx context.Context, ttl time.Duration) (LeaseID, error) {
 	// ask may call several etcd members, and each may grant a lease. The unused leases expire.
 	r, _, err := callMembers(ctx, e, etcdCallTime,
 		func(ctx context.Context, c *clientv3.Client) (*clientv3.LeaseGrantResponse, error) {
+			// A member drops a write for a leader that has died, but keeps a read until there is a new one.
+			if _, err := c.Get(ctx, ClusterKey, clientv3.WithCountOnly()); err != nil {
+				return nil, err
+			}
 			return c.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
 		})
 	if err != nil {
@@ -512,7 +557,7 @@ func (e *Etcd) behind(ctx context.Context, member *clientv3.Client, seen int64, 
 	c, cancel := context.WithTimeout(ctx, 2*etcdSilence)
 	defer cancel()
 	e.calls.RLock()
-	if !slices.Contains(e.clients(), member) {
+	if !slices.Contains(e.clients(), member) || e.avoids(member) && !e.avoids(e.best.Load()) {
 		e.calls.RUnlock()
 		return true
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"slices"
 	"sync"
 	"time"
 
@@ -19,8 +18,8 @@ import (
 // after 12 s at the earliest, but a lease lasts only 3 s.
 const etcdSilence = 300 * time.Millisecond
 
-// callMembers calls the etcd members until one answers, and also returns that member. It starts with the one
-// that answered last. It moves on to the next one when a member is silent or cannot answer, for
+// callMembers calls the etcd members until one answers, and also returns that member. It asks them as
+// inOrder says. It moves on to the next one when a member is silent or cannot answer, for
 // example because it is cut off from the others. So a request may be carried out more than once.
 func callMembers[T any](ctx context.Context, e *Etcd, limit time.Duration,
 	call func(context.Context, *clientv3.Client) (T, error)) (T, *clientv3.Client, error) {
@@ -31,14 +30,14 @@ func callMembers[T any](ctx context.Context, e *Etcd, limit time.Duration,
 	}
 	e.calls.RLock()
 	defer e.calls.RUnlock()
-	members := e.clients()
+	members := e.inOrder()
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), limit)
 	var asked sync.WaitGroup
 	defer asked.Wait()
 	defer cancel()
 	answers := make(chan answer, len(members))
 	busy := make([]bool, len(members))
-	next := max(0, slices.Index(members, e.best.Load()))
+	next := 0
 	askNext := func() {
 		for range members {
 			i := next
