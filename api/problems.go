@@ -9,6 +9,10 @@ const (
 	ProblemServerClock      = "server_clock_wrong"
 	ProblemRescueUnfinished = "rescue_unfinished"
 	ProblemServerTask       = "server_task_failing"
+	ProblemServerStuck      = "server_stuck"
+	ProblemServerDiskSlow   = "server_disk_slow"
+	ProblemServerLinkBroken = "server_link_broken"
+	ProblemServerLinkSlow   = "server_link_slow"
 
 	// Nodes and disks.
 	ProblemNoNodes                = "no_nodes"

@@ -117,7 +117,7 @@ func (m *standInServer) remedy() string {
 		return m.why().Error()
 	}
 	if m.member != nil {
-		return "start the servers that `firn server ls` shows as down, or see `firn rescue` if they are gone for good"
+		return m.member.EtcdRemedy()
 	}
 	return fmt.Sprintf("start it, or correct --etcd of the gateway (%v)", m.why())
 }

@@ -26,6 +26,7 @@ var lattice = map[string][]string{
 	"internal/inproc":          {},
 	"internal/latency":         {},
 	"internal/lint":            {},
+	"internal/netprobe":        {},
 	"internal/queue":           {},
 	"internal/block/blocktest": {"internal/block", "internal/payload", "internal/testtag"},
 	"internal/testtag":         {},

@@ -55,6 +55,8 @@ var checks = []struct {
 	{"iscsi", checkISCSI},
 	{"etcd", checkEtcd},
 	{"gateway", checkGateway},
+	{"network", findServers},
+	{"network", checkNetwork},
 	{"clock", checkClock},
 	{"version", checkVersions},
 }
@@ -139,6 +141,8 @@ type checkSubject struct {
 	health func(ctx context.Context, addr string) (*api.HealthResponse, error)
 	// peers are the gateways that checkGateway has found.
 	peers []gatewayPeer
+	// servers are those that findServers has found.
+	servers []*api.Server
 }
 
 // path returns the path of a system file below p.root.

@@ -225,7 +225,10 @@ func TestClusterChecks(t *testing.T) {
 				return nil, errors.New("no way to " + addr)
 			}}
 		var got []string
-		for _, check := range checks[len(checks)-3:] {
+		for _, check := range checks[len(checks)-5:] {
+			if check.name == "network" { // it needs real servers
+				continue
+			}
 			for _, f := range p.examine(t.Context(), check.name, check.run) {
 				got = append(got, string(f.State)+" "+f.Check)
 			}

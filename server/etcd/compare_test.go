@@ -231,7 +231,7 @@ func TestBusyMembersDoNotDiffer(t *testing.T) {
 				_, err = client.Delete(ctx, fmt.Sprint(meta.Root, i%5))
 			}
 			if err == nil && i%60 == 0 {
-				_, err = client.Compact(ctx, writer.Status().Revision-50)
+				_, err = client.Compact(ctx, writer.etcd.Server.KV().Rev()-50)
 			}
 		}
 		written <- err

@@ -64,6 +64,7 @@ type Server struct {
 	detours map[uint64]detour
 	// ignored has the names last given to Ignore.
 	ignored []string
+	pulse   pulse
 }
 
 // Etcd's quota and compaction. A volume is one small key. The only periodic writes are lease

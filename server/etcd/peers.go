@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
@@ -47,6 +48,7 @@ func PeerURL(a enroll.Address) string { return "https://" + a.At(enroll.PortEtcd
 
 func (p *Peers) configure(cfg *embed.Config) {
 	cfg.Name = p.Name
+	cfg.TickMs, cfg.ElectionMs = uint(heartbeatTime.Milliseconds()), uint(ElectionTime.Milliseconds())
 	cfg.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: p.Addr.At(enroll.PortEtcdPeer)}}
 	cfg.AdvertiseClientUrls = []url.URL{{Scheme: "https", Host: p.Addr.At(enroll.PortEtcd)}}
 	t := &cfg.PeerTLSInfo
@@ -78,6 +80,8 @@ var IgnoreProxy = sync.OnceFunc(func() {
 // serve serves both ports with Firn's own TLS, which also refuses servers that were removed.
 func (e *Server) serve(life context.Context, p *Peers) error {
 	s := e.etcd.Server
+	e.pulse.revision.Store(s.KV().Rev())
+	e.running.Go(func() { e.takePulse(life) })
 	peers, err := address.Duplicate(p.Peer)
 	if err != nil {
 		return err
@@ -129,6 +133,14 @@ type peerListener struct{ net.Listener }
 
 func (l peerListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
+	if t, ok := c.(*net.TCPConn); ok {
+		// Heartbeats never fill the buffer. After a cut, their stream would rest for TCP's backoff of up to two minutes.
+		if raw, err := t.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { // fails only on a closed socket
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(peerSilence.Milliseconds()))
+			})
+		}
+	}
 	return peerConn{c}, err
 }
 
@@ -155,12 +167,16 @@ const (
 type Status struct {
 	ID   uint64 `json:"id,string"`
 	Role Role   `json:"role"`
-	// Working means that it has caught up since its start, knows a leader, and is not outvoted.
-	Working  bool  `json:"working"`
-	Revision int64 `json:"revision"`
+	// Working means that it has caught up since its start, knows a leader, and is neither stuck nor outvoted.
+	Working bool `json:"working"`
+	// Revision may be a few seconds old. A member without peers reports none.
+	Revision int64  `json:"revision"`
+	Term     uint64 `json:"term,omitzero"`
+	// Stuck is how long it has completed no read although it knows a leader, once that is too long.
+	Stuck time.Duration `json:"stuck,omitzero"`
 }
 
-// Status returns the member's state, which is zero once it has stopped.
+// Status returns the member's state, which is zero once it has stopped. It does not wait for the disk.
 func (e *Server) Status() Status {
 	s := e.etcd.Server
 	select {
@@ -168,7 +184,7 @@ func (e *Server) Status() Status {
 		return Status{}
 	default:
 	}
-	st := Status{ID: uint64(s.MemberID()), Revision: s.KV().Rev()}
+	st := Status{ID: uint64(s.MemberID()), Revision: e.pulse.revision.Load(), Term: s.Term()}
 	switch self := s.Cluster().Member(s.MemberID()); {
 	case self == nil:
 		return st
@@ -181,7 +197,8 @@ func (e *Server) Status() Status {
 	}
 	select {
 	case <-e.ready:
-		st.Working = s.Lead() != 0 && e.Doubt() != ErrOutvoted
+		st.Stuck = e.pulse.stuck()
+		st.Working = s.Lead() != 0 && st.Stuck == 0 && e.Doubt() != ErrOutvoted
 	default:
 	}
 	return st

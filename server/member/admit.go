@@ -86,8 +86,10 @@ func (m *Member) answerCheck(ctx context.Context, i invitation, q joinRequest) (
 			a.Store = n.Store
 		}
 	}
-	up := slices.DeleteFunc(m.greetAll(ctx),
-		func(s serverView) bool { return !s.heard.up || !s.heard.Serving || s.Leaving })
+	all := m.greetAll(ctx)
+	links := badLinksOf(all) // a server with a bad network must not keep out its replacement
+	up := slices.DeleteFunc(all,
+		func(s serverView) bool { return !s.heard.up || !s.heard.Serving || s.Leaving || links.blames(s.Server) })
 	for _, s := range up {
 		a.Up = append(a.Up, s.Server)
 	}
@@ -99,7 +101,10 @@ func (m *Member) answerProbe(ctx context.Context, who enroll.Identity, q joinReq
 	if who.Role != enroll.RoleServer || m.state().Roster.Admits(who) != nil {
 		return false, block.Errorf(block.Denied, "only servers have ports tried")
 	}
-	return true, probe(ctx, m.Self().String(), enroll.Server{Addr: q.Addr, Nodes: 1}, q.Nonce)
+	if err := probe(ctx, m.Self().String(), enroll.Server{Addr: q.Addr, Nodes: 1}, q.Nonce); err != nil {
+		return false, err
+	}
+	return true, m.checkLink(ctx, m.Self().String(), q.Addr)
 }
 
 // probe connects to each port of a server, and expects the nonce there, which may be empty.

@@ -16,6 +16,7 @@ import (
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/server/etcd"
 )
 
 // catalogTime is how long a list of servers waits for etcd.
@@ -72,7 +73,11 @@ func (a serversAPI) ListServers(ctx context.Context, r *api.ListServersRequest) 
 	if r.ProfileOnly {
 		return out, nil
 	}
-	for _, s := range a.m.greetAll(ctx) {
+	all := a.m.greetAll(ctx)
+	for _, s := range all {
+		if s.heard.Etcd.Role == etcd.Leader && s.ID != leaderOf(all).ID {
+			s.heard.Etcd.Role = etcd.Voter
+		}
 		out.Servers = append(out.Servers, a.present(s))
 	}
 	ctx, cancel := context.WithTimeout(ctx, catalogTime)
@@ -186,29 +191,42 @@ func (a serversAPI) CanStop(ctx context.Context, r *api.CanStopRequest) (*api.Se
 	return a.present(s), err
 }
 
-// checkMajorityWithout fails with kind Busy if etcd needs the vote of a server.
+// checkMajorityWithout fails with kind Busy if etcd needs the vote of a server, or the cluster its links.
 func (m *Member) checkMajorityWithout(ctx context.Context, all []serverView, s serverView) error {
+	if err := badLinksOf(all).checkStop(s.Server); err != nil && s.heard.up && s.heard.Disk.Hung == 0 {
+		return err
+	}
 	peers, err := m.store.Peers(ctx)
 	if err != nil {
 		return err
 	}
-	voters, others := 0, 0
+	voters, others := 0, []string(nil)
+	next := "a member does not keep up, so try again when `firn health` passes"
 	for i, c := range candidates(peers, all, 0) {
-		if c.voter {
-			if voters++; c.working && !peerOf(s.Server, peers[i]) {
-				others++
-			}
+		if !c.voter {
+			continue
+		}
+		voters++
+		switch at := slices.IndexFunc(all, func(o serverView) bool { return peerOf(o.Server, peers[i]) }); {
+		case at < 0 || all[at].ID == s.ID:
+		case c.working:
+			others = append(others, etcdEndpoint(all[at]))
+		case all[at].heard.up || heardByAny(all, all[at]):
+			next = fmt.Sprintf("the member on %s is stuck or out of reach, and `firn health` says why", all[at])
+		default:
+			next = "first start the servers that `firn server ls` shows as down"
 		}
 	}
 	switch {
-	case 2*others > voters:
-		return nil
+	case 2*len(others) > voters:
+		if applying, err := m.store.CountApplying(ctx, others); err != nil || 2*applying > voters {
+			return err
+		}
 	case voters == 1:
 		return block.Errorf(block.Busy,
 			"%s has the only vote in etcd, so nothing can be attached or changed while it is stopped; with three servers that run, any one may stop", s)
 	}
-	return block.Errorf(block.Busy,
-		"without %s, etcd has no majority: first start the servers that `firn server ls` shows as down", s)
+	return block.Errorf(block.Busy, "without %s, etcd has no majority: %s", s, next)
 }
 
 func (a serversAPI) RemoveServer(ctx context.Context, r *api.RemoveServerRequest) (*api.Server, error) {

@@ -32,29 +32,48 @@ func (m *Member) Problems(others []*api.Problem) (out []*api.Problem) {
 		out = append(out, &api.Problem{Code: api.ProblemRescueUnfinished, Severity: api.SeverityError,
 			What: "a rescue has not finished", Remedy: "unless it still runs, run `firn rescue` again"})
 	}
-	for _, s := range m.servers() {
+	all := m.servers()
+	links := badLinksOf(all)
+	out = append(out, links.problems()...)
+	for _, s := range all {
 		out = append(out, s.causes()...)
 		if !s.heard.up && time.Since(s.heard.worked) > helloTime {
-			out = append(out, &api.Problem{Code: api.ProblemServerDown, Severity: api.SeverityWarning,
-				What: fmt.Sprintf("%s does not answer at %s", s.Name(), s.Addr),
-				Remedy: fmt.Sprintf("start it; if it is gone for good, replace it with `firn server rm %s`, `firn invite` and `firn join`",
-					s.Name())})
-			if stuck {
-				out[len(out)-1].Remedy = "start it; if all addresses have changed, restart this server with the new ones in --peers; if a majority is gone for good, see `firn rescue`"
+			if !links.between(m.Self(), s.Server) || !s.heard.link.Verdict.Fault.Blocks() {
+				out = append(out, downProblem(s, stuck && majorityDown(all)))
 			}
 			if time.Since(s.heard.called) > checkedFor { // one that has lost its address still calls, and says so
 				continue
 			}
 		}
+		out = append(out, diskProblems(s)...)
 		for _, trouble := range s.heard.Troubles {
 			out = append(out, &api.Problem{Code: api.ProblemServerTask, Severity: api.SeverityWarning,
 				What:   fmt.Sprintf("%s cannot %s", s, trouble),
 				Remedy: "remove the cause: the server tries again every second"})
 		}
 	}
+	allRun := !slices.ContainsFunc(out, func(p *api.Problem) bool { return p.Code == api.ProblemServerDown })
 	for _, p := range others {
-		out = append(out, &api.Problem{Code: p.Code, Severity: p.Severity, What: p.What,
-			Remedy: cmp.Or(remedies[p.Code], p.Remedy)})
+		remedy := cmp.Or(remedies[p.Code], p.Remedy)
+		if p.Code == api.ProblemGroupsDegraded && len(links) > 0 && allRun {
+			remedy = "stop no server until they are whole: first repair the network"
+		}
+		out = append(out, &api.Problem{Code: p.Code, Severity: p.Severity, What: p.What, Remedy: remedy})
 	}
 	return out
+}
+
+func downProblem(s serverView, noMajority bool) *api.Problem {
+	p := &api.Problem{Code: api.ProblemServerDown, Severity: api.SeverityWarning,
+		What: fmt.Sprintf("%s does not answer at %s", s.Name(), s.Addr),
+		Remedy: fmt.Sprintf("start it, or check its network in both directions; if it is gone for good, replace it with `firn server rm %s`, `firn invite` and `firn join`",
+			s.Name())}
+	switch {
+	case s.heard.accepts && len(s.causes()) == 0:
+		p.What += ", although its machine accepts connections there"
+		p.Remedy = "check whether its process is paused, its system disk hangs, or its network loses the large packets that it sends"
+	case noMajority:
+		p.Remedy = "start it; if all addresses have changed, restart this server with the new ones in --peers; if a majority is gone for good, see `firn rescue`"
+	}
+	return p
 }

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
+	"firn.io/firn/internal/netprobe"
 	"firn.io/firn/server/etcd"
 )
 
@@ -41,6 +42,9 @@ type hello struct {
 	// Copied is when the sender last copied etcd, in seconds since 1970.
 	Copied   int64    `json:"copied,omitzero"`
 	Troubles []string `json:"troubles,omitempty"`
+
+	Disk  diskState  `json:"disk,omitzero"`
+	Links linkReport `json:"links,omitzero"`
 }
 
 // peerState is what is known about a server.
@@ -59,6 +63,11 @@ type peerState struct {
 	// ahead is how far its time of day is ahead. expired means that the last greeting failed at a certificate's date.
 	ahead   time.Duration
 	expired bool
+	// link has the tests of the way to it. accepts means that it has passed the last one, but was not up.
+	link    netprobe.History
+	accepts bool
+	// heardSince is since when its hellos have been fresh, or zero.
+	heardSince time.Time
 }
 
 func (p peerState) lost() bool { return time.Since(p.worked) > lostAfter }
@@ -116,6 +125,8 @@ func (m *Member) hello() hello {
 	h := hello{ID: s.Self.ID, Addr: s.Self.Addr, Version: m.cfg.Version, Roster: s.Roster, Time: time.Now(),
 		Serving: m.cfg.Host.Serving() == nil && !s.Fresh, Etcd: m.local.status(s.Roster.Etcd),
 		Stopping: stopStage(m.stopping.Load())}
+	h.Disk, h.Links = m.disk.state(), m.linkReport()
+	h.Etcd.Working = h.Etcd.Working && h.Disk.Hung == 0
 	if at := m.copied(); !at.IsZero() {
 		h.Copied = at.Unix()
 	}
@@ -205,7 +216,7 @@ func (m *Member) keepFiles() func(context.Context) error {
 func (m *Member) followAddresses() error {
 	cfg := meta.EtcdConfig{Creds: m.Ports().Servers.Creds()}
 	for _, s := range m.servers() {
-		cfg.Endpoints = append(cfg.Endpoints, "https://"+s.Addr.At(enroll.PortEtcd))
+		cfg.Endpoints = append(cfg.Endpoints, etcdEndpoint(s))
 	}
 	return m.store.SetEndpoints(cfg)
 }

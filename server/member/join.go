@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"io"
+	"net"
 	"sync"
 
 	"firn.io/firn/internal/block"
@@ -56,7 +57,7 @@ func (m *Member) Join(ctx context.Context, t enroll.Token, address string) error
 	return m.save(func(s *savedState) error { s.admit(a); s.Fresh = true; return nil })
 }
 
-// checkJoin tries all ports in both directions, and the object store.
+// checkJoin tries all ports and links in both directions, and the object store.
 func (m *Member) checkJoin(ctx context.Context, t enroll.Token, q joinRequest) error {
 	if err := checkReachable(ctx, q.Addr, t.Addr); err != nil {
 		return err
@@ -69,19 +70,24 @@ func (m *Member) checkJoin(ctx context.Context, t enroll.Token, q joinRequest) e
 	defer answering.Wait()
 	defer closeAll(listeners)
 	for _, l := range listeners {
-		answering.Go(func() {
-			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-				_, _ = io.WriteString(c, q.Nonce) // the other side reports a failure
-				c.Close()
-			}
-		})
+		answering.Go(func() { answerProbes(l, q.Nonce) })
+	}
+	here := "this machine (" + q.Addr.Host() + ")"
+	if err := m.checkLink(ctx, here, t.Addr); err != nil { // first, since the call needs large packets
+		return err
 	}
 	var a checkResponse
 	if err := t.Call(ctx, pathCheck, q, &a); err != nil {
 		return err
 	}
 	for _, s := range a.Up {
-		if err := probe(ctx, "this machine ("+q.Addr.Host()+")", s, ""); err != nil {
+		if err := probe(ctx, here, s, ""); err != nil {
+			return err
+		}
+		if s.Addr == t.Addr {
+			continue
+		}
+		if err := m.checkLink(ctx, here, s.Addr); err != nil {
 			return err
 		}
 	}
@@ -92,6 +98,24 @@ func (m *Member) checkJoin(ctx context.Context, t enroll.Token, q joinRequest) e
 		return nil
 	}
 	return m.cfg.Host.CheckTier(ctx, a.Tier, a.Cluster, a.Store)
+}
+
+// maxProbes bounds the connections that a port of a new server keeps open.
+const maxProbes = 4 * enroll.MaxServers
+
+// answerProbes sends the nonce to all who connect, until l is closed. Connections stay open for the tests of links.
+func answerProbes(l net.Listener, nonce string) {
+	var open []net.Conn
+	for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+		_, _ = io.WriteString(c, nonce) // the other side reports a failure
+		if open = append(open, c); len(open) > maxProbes {
+			open[0].Close()
+			open = open[1:]
+		}
+	}
+	for _, c := range open {
+		c.Close()
+	}
 }
 
 // FinishJoin calls discard if the server has just joined. That removes the files of the single server that it was. If

@@ -1,6 +1,6 @@
 // Package member makes `firn up` one of several servers. It invites and admits machines, keeps the certificates
 // valid, and runs this server's member of etcd. The server whose member leads etcd chooses the voters, and finishes
-// removals. The rules are M1 to M8 in docs/internals/rules.md.
+// removals. The rules are M1 to M9 in docs/internals/rules.md.
 //
 // A single server has a Member too, which only runs an etcd without ports. Its first invitation turns it into a cluster
 // of one, while volumes stay in use.
@@ -93,6 +93,7 @@ type Member struct {
 	ports atomic.Pointer[Ports]
 	local localEtcd
 	peers peerTable
+	disk  diskWatch
 
 	troubles sync.Map // by task: why its last round failed
 	clients  clientNotes
@@ -197,7 +198,8 @@ func (m *Member) activate(listeners []net.Listener) error {
 	keepFiles := m.keepFiles()
 	_ = keepFiles(m.life) // repeated and reported below
 	m.serveMembership(p)
-	m.repeat("greet the other servers", func(ctx context.Context) error { m.greetAll(ctx); return nil })
+	m.repeat("greet the other servers", func(ctx context.Context) error { m.guideStore(m.greetAll(ctx)); return nil })
+	m.repeat("test its links", m.testLinks())
 	m.repeat("follow the servers that have moved", m.findMoved)
 	m.repeat("use its address", m.checkOwnAddress)
 	m.repeat("store its state and renew its certificate", keepFiles)
@@ -206,6 +208,7 @@ func (m *Member) activate(listeners []net.Listener) error {
 	m.repeat("list its clients in etcd", m.keepClients())
 	m.repeat("copy etcd", m.keepCopy())
 	m.repeat("choose the voters of etcd", m.lead)
+	m.repeat("pass on the lead of etcd", m.passLead())
 	return nil
 }
 

@@ -140,9 +140,12 @@ func (m *Member) save(change func(*savedState) error) error {
 // write durably replaces a file, unless it has that content: a full file system must not prevent a restart.
 func (m *Member) write(name string, text []byte) error {
 	disk, path := vfs.NewOS(), filepath.Join(m.dir, name)
+	end, stored := m.disk.begin(), false
+	defer func() { end(stored) }()
 	if was, err := vfs.ReadFile(disk, path, maxStateBytes); err == nil && slices.Equal(was, text) {
 		return nil
 	}
+	stored = true
 	if err := disk.MkdirAll(m.dir); err != nil {
 		return err
 	}

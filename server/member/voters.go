@@ -24,6 +24,7 @@ type etcdCandidate struct {
 	voter, leader   bool
 	working, lost   bool
 	leaving, orphan bool // its server is being removed, or is not in the roster
+	handicap        int
 }
 
 type voterAction int
@@ -85,13 +86,14 @@ func nextVoterChange(all []etcdCandidate, staying int, catchingUp bool) (voterAc
 }
 
 func candidates(peers []meta.EtcdPeer, servers []serverView, leader uint64) (out []etcdCandidate) {
+	links := badLinksOf(servers)
 	for _, p := range peers {
 		c := etcdCandidate{id: p.ID, voter: !p.Learner, leader: p.ID == leader, leaving: true, orphan: true}
 		for _, s := range servers {
 			if h := s.heard; peerOf(s.Server, p) || h.Etcd.ID == p.ID {
 				c.leaving, c.orphan = s.Leaving, false
 				c.working = h.up && h.Etcd.ID == p.ID && h.Etcd.Working
-				c.lost = h.lost()
+				c.lost, c.handicap = h.lost(), handicap(s, links)
 			}
 		}
 		out = append(out, c)
@@ -103,7 +105,7 @@ func candidates(peers []meta.EtcdPeer, servers []serverView, leader uint64) (out
 func (m *Member) lead(ctx context.Context) error {
 	of := m.state().Roster.Etcd
 	for fresh := false; ; fresh = true {
-		self := m.local.status(of)
+		self := m.hello().Etcd
 		if self.Role != etcd.Leader || !self.Working {
 			return nil
 		}
@@ -122,7 +124,12 @@ func (m *Member) lead(ctx context.Context) error {
 					func(p meta.EtcdPeer) bool { return peerOf(s.Server, p) && !p.Learner })
 			}
 		}
-		switch action, id := nextVoterChange(candidates(peers, servers, self.ID), staying, catchingUp); {
+		members := candidates(peers, servers, self.ID)
+		if slices.ContainsFunc(members, func(c etcdCandidate) bool { return c.leader && !c.working && !c.orphan }) {
+			return nil // it has got stuck meanwhile
+		}
+		slices.SortStableFunc(members, func(a, b etcdCandidate) int { return a.handicap - b.handicap })
+		switch action, id := nextVoterChange(members, staying, catchingUp); {
 		case action == keepVoters:
 			return m.finishRemovals(ctx, peers, servers)
 		case !fresh: // a voter that has just died would cost the majority

@@ -16,6 +16,7 @@ import (
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
+	"firn.io/firn/internal/netprobe"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -114,6 +115,7 @@ A new server must run already, as the package's service does, and have no volume
 				return err
 			}
 			warnOfAddress(ctx, r, s.Address)
+			warnOfLinks(ctx, r)
 			return printServer(r, s, "is a member of the cluster; `firn health` says whether volumes need more replicas")
 		},
 	}
@@ -129,6 +131,19 @@ A new server must run already, as the package's service does, and have no volume
 func warnOfAddress(ctx context.Context, r *term.Remote, server string) {
 	if err := address.Doubt(ctx, enroll.Address(server).Host()); err != nil {
 		r.Warn(err.Error())
+	}
+}
+
+// warnOfLinks names the poor links of a server that has joined. The join itself refuses only broken ones.
+func warnOfLinks(ctx context.Context, r *term.Remote) {
+	list, _ := r.API().Servers.ListServers(ctx, &api.ListServersRequest{}) // `firn health` names them, too
+	for _, s := range list.GetServers() {
+		if s.Self || s.State != api.ServerUp {
+			continue
+		}
+		if found := netprobe.Confirm(ctx, s.Address); found.Fault != "" && ctx.Err() == nil {
+			r.Warn(fmt.Sprintf("from this machine to %s, %s: %s", s.Name, found, found.Fault.Remedy()))
+		}
 	}
 }
 
