@@ -1,23 +1,37 @@
 package netprobe
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+	"time"
+)
 
 const (
 	// A link is slow or lossy from badTests of its last keptTests on, until it has passed goodTests in a row.
 	keptTests, badTests, goodTests = 7, 5, 3
 	// The other faults need that many tests in a row. A machine that has stopped is known to be down by then.
 	largePacketTests, unreachableTests = 2, 3
+	// queueTime is how much longer than its best a round trip takes at least behind a full queue.
+	queueTime = 200 * time.Microsecond
 )
 
 // History judges a link by its regular tests.
 type History struct {
-	recent []Result // the newest first
+	recent []Result      // the newest first
+	best   time.Duration // of all round trips
 	// Verdict is a test that shows a lasting fault, or zero.
 	Verdict Result
 }
 
-// Add takes the newest test.
-func (h *History) Add(r Result) {
+// Add takes the newest test. busy means that one end carries much other traffic. A test that has queued behind that has
+// found a link that is full, not faulty.
+func (h *History) Add(r Result, busy bool) {
+	if r.RoundTrip > 0 {
+		h.best = min(cmp.Or(h.best, r.RoundTrip), r.RoundTrip)
+	}
+	if busy && r.RoundTrip > h.best+queueTime && (r.Fault != LargePackets || r.Lost == 0) {
+		r.Fault = ""
+	}
 	h.recent = slices.Insert(h.recent[:min(len(h.recent), keptTests-1)], 0, r)
 	run := 0
 	for run < len(h.recent) && h.recent[run].Fault == r.Fault {

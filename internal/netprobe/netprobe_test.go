@@ -60,9 +60,28 @@ func TestHistory(t *testing.T) {
 	} {
 		var h History
 		for i := range len(tests) {
-			if h.Add(Result{Fault: faults[tests[i]], Lost: 1}); h.Verdict.Fault != faults[verdicts[i]] {
+			if h.Add(Result{Fault: faults[tests[i]], Lost: 1}, false); h.Verdict.Fault != faults[verdicts[i]] {
 				t.Errorf("after %s: %q", tests[:i+1], h.Verdict.Fault)
 			}
+		}
+	}
+}
+
+func TestFullLinkIsNoFault(t *testing.T) {
+	const idle, queued = 100 * time.Microsecond, 8 * time.Millisecond
+	for _, c := range []struct {
+		fault        Fault
+		trip         time.Duration
+		busy, faulty bool
+	}{{Slow, queued, true, false}, {Slow, queued, false, true}, {Lossy, idle, true, true},
+		{LargePackets, queued, true, true}} {
+		var h History
+		h.Add(Result{RoundTrip: idle}, false)
+		for range keptTests {
+			h.Add(Result{Fault: c.fault, RoundTrip: c.trip, Lost: 5}, c.busy)
+		}
+		if (h.Verdict.Fault != "") != c.faulty {
+			t.Errorf("%+v: %v", c, h.Verdict)
 		}
 	}
 }

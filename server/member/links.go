@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -31,6 +32,8 @@ type linkReport struct {
 	Bad map[uint32]netprobe.Result `json:"bad,omitempty"`
 	// Hears lists those that it has heard for settledAfter. They run, even if others cannot reach them.
 	Hears []uint32 `json:"hears,omitempty"`
+	// Busy means that its interface carries much traffic.
+	Busy bool `json:"busy,omitzero"`
 }
 
 // fresh reports whether the last hello is up to date. It may have come from a server that cannot be reached.
@@ -39,11 +42,15 @@ func (p peerState) fresh() bool { return p.up || time.Since(p.called) < helloTim
 // testLinks returns the task that tests the way to each other server.
 func (m *Member) testLinks() func(context.Context) error {
 	var tested time.Time
+	var traffic netprobe.Traffic
 	return func(ctx context.Context) error {
 		if time.Since(tested) < linkEvery {
 			return nil
 		}
 		tested = time.Now()
+		if own, ok := m.Ports().listeners[enroll.PortMembership].Addr().(*net.TCPAddr); ok {
+			m.linkBusy.Store(traffic.Busy(own.IP, tested))
+		}
 		var tests sync.WaitGroup
 		for i, s := range m.servers() {
 			if s.ID == m.Self().ID {
@@ -53,7 +60,7 @@ func (m *Member) testLinks() func(context.Context) error {
 				select {
 				case <-time.After(time.Duration(i) * linkStagger):
 					r := netprobe.Test(ctx, string(s.Addr))
-					m.peers.update(s.ID, func(p *peerState) { p.noteTest(r) })
+					m.peers.update(s.ID, func(p *peerState) { p.noteTest(r, m.linkBusy.Load()) })
 				case <-ctx.Done():
 				}
 			})
@@ -63,8 +70,8 @@ func (m *Member) testLinks() func(context.Context) error {
 	}
 }
 
-func (p *peerState) noteTest(r netprobe.Result) {
-	p.link.Add(r)
+func (p *peerState) noteTest(r netprobe.Result, busyHere bool) {
+	p.link.Add(r, busyHere || p.fresh() && p.Links.Busy)
 	p.accepts = !p.up && r.Fault == ""
 	if !p.fresh() {
 		p.heardSince = time.Time{}
@@ -74,7 +81,7 @@ func (p *peerState) noteTest(r netprobe.Result) {
 }
 
 func (m *Member) linkReport() linkReport {
-	r := linkReport{Bad: map[uint32]netprobe.Result{}}
+	r := linkReport{Bad: map[uint32]netprobe.Result{}, Busy: m.linkBusy.Load()}
 	for _, s := range m.state().Roster.Servers {
 		p := m.peers.update(s.ID, func(*peerState) {})
 		if p.link.Verdict.Fault != "" {

@@ -94,6 +94,8 @@ type Member struct {
 	local localEtcd
 	peers peerTable
 	disk  diskWatch
+	// linkBusy is for linkReport.Busy.
+	linkBusy atomic.Bool
 
 	troubles sync.Map // by task: why its last round failed
 	clients  clientNotes
