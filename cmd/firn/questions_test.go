@@ -61,8 +61,8 @@ func (d *desk) put(key string, value []byte) {
 func (d *desk) volume(name string, snapshots ...string) block.VolumeID {
 	v := meta.VolumeMeta{V: meta.Format, ID: block.NewUUID(), Name: name, SizeBytes: 1 << 30, BlockSize: 512,
 		Replicas: 1, Generation: 100, Settings: 1, State: meta.Ready, Spans: [][]block.GroupID{{1}}}
+	d.put(meta.VolumeKey(v.ID), meta.EncodeVolume(v)) // first, since the scrub removes a name without a volume
 	d.put(meta.NameKey(name), []byte(v.ID.String()))
-	d.put(meta.VolumeKey(v.ID), meta.EncodeVolume(v))
 	for _, s := range snapshots {
 		d.snapshot(v.ID, s)
 	}
