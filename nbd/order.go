@@ -35,6 +35,7 @@ const (
 
 // writerSet holds the connections that may change one export. Its slices are replaced or appended to, never changed.
 type writerSet struct {
+	key string // in Server.writers
 	now func() time.Time
 
 	mu       sync.Mutex
@@ -59,32 +60,39 @@ type exportWriter struct {
 	running []uint64 // numbers of those that have not ended, ascending
 }
 
-// joinWriters adds c to the writers of its export until leave is called.
-func (s *Server) joinWriters(c *conn, export Info) (w *exportWriter, leave func()) {
-	key := cmp.Or(export.ID, export.Name)
+// joinWriters adds c to the writers of its export. That must precede the end of the handshake: from then on, the client
+// can write and leave.
+func (c *conn) joinWriters(export Info) {
+	s, key := c.s, cmp.Or(export.ID, export.Name)
 	client, _ := c.identity()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	set := cmp.Or(s.writers[key], &writerSet{now: s.opt.Now})
-	w = &exportWriter{c: c, set: set, device: client.SessionID}
+	set := cmp.Or(s.writers[key], &writerSet{key: key, now: s.opt.Now})
+	c.writer = &exportWriter{c: c, set: set, device: client.SessionID}
 	if export.ReadOnly {
-		return w, func() {}
+		return
 	}
 	s.writers[key] = set
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	set.all = append(set.all, w)
-	return w, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		set.mu.Lock()
-		defer set.mu.Unlock()
-		for _, list := range []*[]*exportWriter{&set.all, &set.active, &set.departed} {
-			*list = slices.DeleteFunc(slices.Clone(*list), func(o *exportWriter) bool { return o == w })
-		}
-		if len(set.all) == 0 {
-			delete(s.writers, key)
-		}
+	set.all = append(set.all, c.writer)
+}
+
+func (c *conn) leaveWriters() {
+	if c.writer == nil {
+		return
+	}
+	c.writer.finished.Store(true)
+	s, set := c.s, c.writer.set
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	for _, list := range []*[]*exportWriter{&set.all, &set.active, &set.departed} {
+		*list = slices.DeleteFunc(slices.Clone(*list), func(o *exportWriter) bool { return o == c.writer })
+	}
+	if len(set.all) == 0 && s.writers[set.key] == set {
+		delete(s.writers, set.key)
 	}
 }
 

@@ -133,3 +133,49 @@ func TestBacklogOfASilentClientComesFirst(t *testing.T) {
 		}
 	})
 }
+
+// pausedConn keeps the server from going on after it has answered the first option.
+type pausedConn struct {
+	*net.UnixConn
+	writes atomic.Int32
+	resume <-chan struct{}
+}
+
+func (c *pausedConn) Write(p []byte) (int, error) {
+	n, err := c.UnixConn.Write(p)
+	if c.writes.Add(1) == 2 {
+		<-c.resume
+	}
+	return n, err
+}
+
+func TestClientThatLeavesRightAfterItsHandshakeIsAwaited(t *testing.T) {
+	e, _, _ := stalledExport()
+	s := nbd.NewServer(e, nbd.Options{})
+	defer s.Close()
+	l, err := net.ListenUnix("unix", &net.UnixAddr{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	resume := make(chan struct{})
+	defer close(resume)
+	go func() {
+		if nc, err := l.AcceptUnix(); err == nil {
+			_ = s.ServeConn(&pausedConn{UnixConn: nc, resume: resume})
+		}
+	}()
+	nc, err := net.Dial("unix", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	old := rawOn(t, nc, rawFlags)
+	old.enter("vol", false)
+	old.sendWrite(1, 1)
+	nc.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	if err := s.AwaitBacklog(ctx, e[0].Info.ID); err == nil {
+		t.Error("nobody waits for the unread write")
+	}
+}

@@ -48,6 +48,9 @@ type Server struct {
 
 // conn is one connection, from accept to close.
 type conn struct {
+	// writer is set once an export is open.
+	writer *exportWriter
+
 	s *Server
 	// raw is the socket. nc is what the protocol runs over: raw, or TLS on top of it.
 	raw, nc net.Conn
@@ -261,6 +264,7 @@ func protect(calling *bool, err *error) {
 // run serves the connection from handshake to end.
 func (c *conn) run(ctx context.Context) error {
 	log := c.s.opt.Log.With("addr", c.nc.RemoteAddr())
+	defer c.leaveWriters()
 	h, err := c.handshake(ctx)
 	if err != nil {
 		if err == errAborted {
@@ -406,6 +410,9 @@ func (c *conn) open(ctx context.Context, session Session, name string) (*Export,
 		}
 		return nil, deadlineErr
 	}
+	if err == nil {
+		c.joinWriters(e.Info)
+	}
 	return e, err
 }
 
@@ -518,9 +525,7 @@ func (c *conn) transmit(ctx context.Context, h *handshake) error {
 		return err
 	}
 	target, hungUp := newTarget(h.entered), make(chan struct{})
-	writer, leave := c.s.joinWriters(c, h.entered.Info)
-	defer leave()
-	defer writer.finished.Store(true)
+	writer := c.writer
 	if err := awaitDeparted(ctx, writer.set.departedBefore(writer, true)); err != nil {
 		return err
 	}
