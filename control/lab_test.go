@@ -98,7 +98,7 @@ type labRoute struct {
 	queue []func() // used on the node's loop
 }
 
-func (r *labRoute) Carry(to *inproc.Network, class transport.Class, _ bool, deliver, drop func()) {
+func (r *labRoute) Carry(to *inproc.Network, class transport.Class, _ int, _ bool, deliver, drop func()) {
 	_, lags := r.lab.lagging.Load([2]*inproc.Network{r.from, to})
 	switch _, dead := r.lab.dead.Load(r.from); {
 	case dead || lags && class == transport.Data:

@@ -37,6 +37,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 )
 
@@ -69,6 +70,10 @@ const (
 	// deleteTimeout is how long a group may take to answer before another group gets its turn. It is longer
 	// than an election takes.
 	deleteTimeout = 8 * time.Second
+	// A coordinator that resigns abstains for long enough that its lease ends and another one is elected. If it is
+	// elected again nevertheless, it stays for resignEvery.
+	abstainFor  = 3 * meta.NodeTTL
+	resignEvery = 5 * time.Minute
 )
 
 // Deleter deletes volumes and snapshots in their groups. The node or command that runs the
@@ -129,6 +134,8 @@ type Coordinator struct {
 	campaigning bool
 	timer       uint64 // the latest timer set by campaignIn
 	stopped     bool
+	// Both are set by resign.
+	abstainUntil, stayUntil clock.Instant
 
 	lead *leaderTerm // nil unless this candidate is elected
 
@@ -194,6 +201,7 @@ func New(cfg Config) *Coordinator {
 	}
 	c := &Coordinator{cfg: cfg}
 	c.session = meta.NewSession(cfg.Loop, cfg.Store, meta.NodeTTL, func(meta.LeaseID) { c.campaign() }, c.depose)
+	c.session.Withhold = c.abstains
 	c.election = meta.NewWatchCache(cfg.Loop, cfg.Store, meta.ElectionKey, func(kv meta.KV) {
 		if !kv.Exists() {
 			c.campaign()
@@ -239,6 +247,10 @@ func (c *Coordinator) Stop(done func()) {
 func (c *Coordinator) campaign() {
 	lease := c.session.Lease()
 	if c.stopped || c.campaigning || c.lead != nil || lease == 0 {
+		return
+	}
+	if c.abstains() {
+		c.campaignIn(meta.NodeTTL)
 		return
 	}
 	c.campaigning = true
@@ -293,3 +305,13 @@ func (c *Coordinator) depose() {
 		c.campaignIn(retryDelay)
 	}
 }
+
+// resign leaves the work to a node with a better network (C11).
+func (c *Coordinator) resign() {
+	if now := c.cfg.Loop.Now(); now >= c.stayUntil {
+		c.abstainUntil, c.stayUntil = now.Add(abstainFor), now.Add(resignEvery)
+		c.depose()
+	}
+}
+
+func (c *Coordinator) abstains() bool { return c.cfg.Loop.Now() < c.abstainUntil }

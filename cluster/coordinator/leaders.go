@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/leaders"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
 )
 
@@ -63,6 +64,9 @@ func (p *leaderPlacer) survey() {
 			if waiting--; waiting == 0 && !l.over {
 				p.decide(reports)
 				p.later()
+				if reports[l.c.cfg.Node].Links.Lasting {
+					l.c.resign()
+				}
 			}
 		})
 	}
@@ -109,12 +113,14 @@ func (p *leaderPlacer) describe(led leaders.Led, leader block.NodeID, reports ma
 		report := reports[r.Node]
 		g.Restarted = g.Restarted || report.Starting
 		works := func(d leaders.DiskReport) bool { return d.Disk == r.Disk && !d.Blocked }
+		parted := func(o meta.ReplicaMeta) bool { return slices.Contains(report.Links.Parted, o.Node) }
 		switch {
 		case r.Joining || r.Dead():
 		case r.Node == leader:
 			g.Slow = leaders.Covers(slow, r.Disk)
 		case r.Leaving || slices.Contains(m.Surplus, r.Replica) || view.drains.Has(r.Node, r.Disk):
 		case report.Starting || report.Stopping || p.detector.Suspects(r.Node, r.Disk):
+		case report.Links.Impaired || slices.ContainsFunc(m.Replicas, parted):
 		case slices.Contains(led.Successors, r.Node) && slices.ContainsFunc(report.Disks, works):
 			g.Successors = append(g.Successors, r.Node)
 		}

@@ -1,10 +1,11 @@
 // Package leaders decides which replica should lead each group (C8), and which disks and nodes are
-// slow (C9). It holds the policies and their messages, and does no I/O.
+// slow (C9) or badly connected (C11). It holds the policies and their messages, and does no I/O.
 //
 //	gateway     -- Demand -->  node    which volumes it uses, and how far the nodes are
 //	            <-- Standing --        the node's machine, and what is slow there
 //	coordinator -- Order -->   node    leaderships to hand over, and what is slow there
 //	            <-- Report --          its leaders, its latencies, and the demands that it has received
+//	node        -- LinkNews -> node    how long its trials take to the other nodes
 //
 // All of this is advice. None of it is stored, and no rule about data depends on it.
 package leaders
@@ -93,10 +94,11 @@ type Symptom string
 const (
 	Writes Symptom = "writes"
 	Reads  Symptom = "reads"
-	Lag    Symptom = "lag" // the node's process runs late
+	Lag    Symptom = "lag"  // the node's process runs late
+	Link   Symptom = "link" // the node is impaired
 )
 
-// Verdict says that a disk is slow, or with Lag that its whole node is.
+// Verdict says that a disk is slow, or with Lag or Link that its whole node is.
 type Verdict struct {
 	Disk    block.DiskID  `json:"disk,omitzero"`
 	Symptom Symptom       `json:"symptom"`
@@ -109,7 +111,7 @@ type Verdict struct {
 // Covers reports whether one of a node's verdicts applies to one of its disks.
 func Covers(verdicts []Verdict, disk block.DiskID) bool {
 	for _, v := range verdicts {
-		if v.Symptom == Lag || v.Disk == disk {
+		if v.Symptom == Lag || v.Symptom == Link || v.Disk == disk {
 			return true
 		}
 	}
@@ -144,7 +146,8 @@ type Report struct {
 	Led     []Led         `json:"led,omitempty"`
 	Demands []Demand      `json:"demands,omitempty"`
 	// Slow hands the verdicts on to a new coordinator.
-	Slow []Verdict `json:"slow,omitempty"`
+	Slow  []Verdict `json:"slow,omitempty"`
+	Links LinkState `json:"links,omitzero"`
 }
 
 // DiskReport describes a disk that is in use.
@@ -174,7 +177,7 @@ type Led struct {
 
 // Message is any of the messages. They are rare, and travel as JSON.
 type Message interface {
-	Demand | Standing | Order | Report
+	Demand | Standing | Order | Report | LinkNews
 }
 
 // Encode returns the encoded message.

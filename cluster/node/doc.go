@@ -29,7 +29,7 @@
 //	loop     may change                                     may read
 //	node's   everything                                     everything
 //	disk's   the disk: its log, index, replicas and groups  everything but other disks
-//	network  connections                                    everything but disks
+//	network  connections, and the verdict on them           everything but disks
 //
 // So the callbacks of a log or a Raft group arrive on the disk's loop, and must go through Node.onNodeLoop
 // before they change anything else (sharded.go). Node.onNodeLoop posts the function to run later or, if there

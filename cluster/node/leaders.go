@@ -80,7 +80,7 @@ func (a *leaderAgent) takeDemand(body []byte) ([]byte, error) {
 		a.demands = slices.Delete(a.demands, 0, 1)
 	}
 	n := a.node
-	return leaders.Encode(leaders.Standing{Boot: n.cfg.Boot, Slow: a.verdicts(),
+	return leaders.Encode(leaders.Standing{Boot: n.cfg.Boot, Slow: a.allVerdicts(),
 		Fetched: n.tier.Counters().Fetched, Findings: n.findings(d.Inquiry)}), nil
 }
 
@@ -117,6 +117,17 @@ func (a *leaderAgent) verdicts() []leaders.Verdict {
 	return a.slow
 }
 
+// allVerdicts adds the node's own verdict to the coordinator's. A process that runs late also measures its links as
+// slow.
+func (a *leaderAgent) allVerdicts() []leaders.Verdict {
+	all := a.verdicts()
+	lags := slices.ContainsFunc(all, func(v leaders.Verdict) bool { return v.Symptom == leaders.Lag })
+	if v, impaired := a.node.links.Verdict(); impaired && !lags {
+		return append(slices.Clip(all), v)
+	}
+	return all
+}
+
 func (a *leaderAgent) setVerdicts(slow []leaders.Verdict) {
 	for _, d := range a.node.disks {
 		switch was, is := leaders.Covers(a.slow, d.id), leaders.Covers(slow, d.id); {
@@ -133,7 +144,7 @@ func (a *leaderAgent) report() leaders.Report {
 	n := a.node
 	a.asked = n.loop.Now()
 	r := leaders.Report{Starting: a.asked.Sub(a.started) < startingFor, Lag: a.lag, Demands: a.demands,
-		Slow: a.verdicts()}
+		Slow: a.verdicts(), Links: n.links.State()}
 	a.lag, a.demands, a.items = latency.Total{}, nil, 0
 	if !a.lagging {
 		a.measureLag()

@@ -194,6 +194,7 @@ type Node struct {
 	register nodeRegistration
 	era      eraKeeper
 	leaders  leaderAgent
+	links    *linkAgent
 	session  *meta.Session
 	nodes    *meta.WatchCache
 	groups   *meta.WatchCache
@@ -252,7 +253,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		retired: make(map[seglog.ReplicaKey]*replica), senders: make(map[transport.Peer]block.NodeID)}
 	n.peers, n.tasks, n.space, n.catalog = newPeers(n), newReplicaTasks(n), newSpace(n), newCatalog(n)
 	n.sender, n.receiver = newCatchUp(n)
-	n.register.node, n.tier = n, newTier(n)
+	n.register.node, n.tier, n.links = n, newTier(n), newLinkAgent(n)
 	if err := n.openDisks(); err != nil {
 		n.abandonDisks()
 		return nil, err
@@ -309,6 +310,7 @@ func (n *Node) Start() error {
 		m.Start(n.ctx)
 	}
 	n.space.tick()
+	n.links.loop.Post(n.links.later)
 	n.loop.After(n.cfg.Pace.Maintenance, n.maintain)
 	return nil
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"slices"
 	"time"
 
 	"firn.io/firn/cluster/meta"
@@ -44,14 +45,17 @@ func newPeers(n *Node) *peerPool {
 // listed returns the connections to all other nodes that the metadata store lists. Periodic reports are sent
 // only to these nodes, so that a node that was removed is not dialled again and again.
 func (ps *peerPool) listed() (out []transport.Peer) {
-	for _, id := range sortedKeys(ps.addrs) {
-		if ps.node.nodes.Get(meta.NodeKey(id)).Exists() {
-			if p := ps.Peer(id); p != nil {
-				out = append(out, p)
-			}
+	for _, id := range ps.listedIDs() {
+		if p := ps.Peer(id); p != nil {
+			out = append(out, p)
 		}
 	}
 	return out
+}
+
+func (ps *peerPool) listedIDs() []block.NodeID {
+	return slices.DeleteFunc(sortedKeys(ps.addrs),
+		func(id block.NodeID) bool { return !ps.node.nodes.Get(meta.NodeKey(id)).Exists() })
 }
 
 // changed handles a change in the mirror of nodes. A node whose entry disappears keeps its
@@ -118,7 +122,10 @@ func (ps *peerPool) close() {
 }
 
 // Receive implements transport.Handler. Nodes answer on the connection on which they were asked.
-func (c *peerConn) Receive(p transport.Peer, m transport.Message) { c.peers.node.Receive(p, m) }
+func (c *peerConn) Receive(p transport.Peer, m transport.Message) {
+	c.peers.node.links.count(c.id, &m)
+	c.peers.node.Receive(p, m)
+}
 
 // Closed implements transport.Handler.
 func (c *peerConn) Closed(p transport.Peer, err error) {

@@ -35,11 +35,15 @@ func (n *Node) Receive(p transport.Peer, m transport.Message) {
 	}
 	switch m.Type {
 	case transport.TypeRaft, transport.TypeHeartbeat:
+		from := n.senders[p]
+		n.links.count(from, &m)
 		if n.sharded() {
-			n.passRaft(n.senders[p], m)
+			n.passRaft(from, m)
 		} else {
-			n.hosts[0].Receive(n.senders[p], m)
+			n.hosts[0].Receive(from, m)
 		}
+	case transport.TypeLinks, transport.TypeTrial, transport.TypeEcho:
+		n.links.receive(p, m)
 	case transport.TypeRequest:
 		if n.sharded() {
 			n.passRequest(p, m)

@@ -47,12 +47,15 @@ type Group struct {
 	round     paceRound
 	// awaitUntil is the tick at which AwaitsLeader ends.
 	awaitUntil uint64
-	// requestedFor is the tick at which this follower last asked for leadership, or 0.
-	requestedFor uint64
-	changing     uint64 // index of the last membership change that this leader proposed
-	slowest      uint64 // the lowest match index of all members, as reported by the leader
-	sealed       uint64 // index of the last conf for which Seal has succeeded
-	sealing      bool   // the entry of Seal is in flight
+	// requested and yielded are the terms in which this replica last asked for leadership, and last tried to be rid of it.
+	requested, yielded uint64
+	requests, yields   backoff
+	// standAfter is the tick before which it asks for no votes of its own accord.
+	standAfter uint64
+	changing   uint64 // index of the last membership change that this leader proposed
+	slowest    uint64 // the lowest match index of all members, as reported by the leader
+	sealed     uint64 // index of the last conf for which Seal has succeeded
+	sealing    bool   // the entry of Seal is in flight
 
 	tail     logTail
 	retained uint64                // index of the last tail entry that is in Host.retained
@@ -300,24 +303,27 @@ func (g *Group) leadWithout(rotten uint64) {
 		return
 	}
 	g.awayUntil = g.host.ticks + ElectionTicks
-	self, term := uint64(g.cfg.Replica), g.hard.Term
-	g.send(&pb.Message{Type: pb.MsgTimeoutNow.Enum(), To: &best, From: &self, Term: &term})
+	g.callElection(best)
 }
 
 // RequestLead asks the current leader to hand leadership over to this follower, for example because
 // a client gets no answer from the leader. This is not an election: the leader refuses if another
 // transfer is under way, and waits until this replica has all entries. A replica asks at most once
-// per election time-out, and never while its host drains or its disk is slow.
+// per election time-out, and more rarely in each new term: a client with a bad link finds every leader
+// silent. It never asks while its host drains, its disk is slow or its links are poor.
 func (g *Group) RequestLead() {
 	h := g.host
 	switch {
 	case g.raft == nil || g.failed != nil || g.closed || h.draining || g.role != raft.StateFollower || g.lead == 0:
 		return
-	case !g.conf.Votes(g.cfg.Replica) || g.disk.slow(h.ticks) || g.requestedFor != 0 &&
-		h.ticks-g.requestedFor < ElectionTicks:
+	case !g.conf.Votes(g.cfg.Replica) || g.disk.slow(h.ticks) || g.poorlyLinked() || h.ticks < g.requests.until:
 		return
+	case g.requested == g.hard.Term:
+		g.requests.until = h.ticks + ElectionTicks
+	default:
+		g.requested = g.hard.Term
+		g.requests.attempted(h.ticks)
 	}
-	g.requestedFor = max(h.ticks, 1)
 	g.raft.TransferLeader(uint64(g.cfg.Replica))
 	h.mark(g)
 }
@@ -434,6 +440,9 @@ func (g *Group) release() {
 func (g *Group) tick() {
 	if g.handover.to != 0 {
 		g.host.mark(g)
+	}
+	if g.poorlyLinked() {
+		g.yield()
 	}
 	now := g.host.ticks
 	switch {

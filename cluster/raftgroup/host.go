@@ -79,6 +79,7 @@ type Host struct {
 	cfg    Config
 	loop   loop.Loop
 	limits Limits
+	links  Links
 
 	groups        map[block.GroupID]*Group
 	sortedGroups  []*Group // by group id

@@ -115,6 +115,9 @@ func (g *Group) send(m *pb.Message) {
 		}
 		return
 	case pb.MsgVote, pb.MsgVoteResp, pb.MsgPreVote, pb.MsgPreVoteResp, pb.MsgTimeoutNow, pb.MsgTransferLeader:
+		if m.GetType() == pb.MsgPreVote && g.host.ticks < g.standAfter {
+			return
+		}
 		class = transport.Control
 	case pb.MsgAppResp:
 	case pb.MsgSnap:

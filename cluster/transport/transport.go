@@ -67,6 +67,9 @@ const (
 	TypeUsage     Type = 9  // cluster/node: what volumes with a quota use in groups that the sender leads
 	TypeGivenUp   Type = 10 // cluster/node: a rescue has given up the receiver (C6)
 	TypeWorking   Type = 17 // cluster/wire: the node still works on a request
+	TypeLinks     Type = 18 // cluster/leaders: how the sender's links are (C11)
+	TypeTrial     Type = 19 // cluster/node: a number and padding, to be sent back
+	TypeEcho      Type = 20 // cluster/node: a trial on its way back
 )
 
 // Message is the unit of transfer. Send takes over one reference to each payload, and Receive passes

@@ -19,6 +19,14 @@ func slowProblems(node uint32, verdicts []leaders.Verdict) (out []*api.Problem) 
 			out = append(out, &api.Problem{Code: api.ProblemNodeSlow, Severity: api.SeverityWarning,
 				What:   fmt.Sprintf("node %d is slow: its process runs %v late, other nodes %v", node, takes, peers),
 				Remedy: meanwhile + "Check its machine for overload, swapping and limits on processor time"})
+		case v.Symptom == leaders.Link:
+			how := fmt.Sprintf("take %v, and %v between other nodes", takes, peers)
+			if v.Takes >= leaders.Stuck {
+				how = "get stuck, while small messages pass"
+			}
+			out = append(out, &api.Problem{Code: api.ProblemNodeSlow, Severity: api.SeverityWarning,
+				What:   fmt.Sprintf("node %d has a bad network link: data to other nodes and back %s", node, how),
+				Remedy: meanwhile + "Check its cable, and the speed, errors and MTU of its interface and switch port"})
 		default:
 			out = append(out, &api.Problem{Code: api.ProblemDiskSlow, Severity: api.SeverityWarning,
 				What: fmt.Sprintf("disk %v of node %d is slow: its %s take %v, those of other disks %v",

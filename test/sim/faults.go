@@ -35,6 +35,7 @@ var kinds = []fault{
 	{"isolate", 4, (*faults).isolate},
 	{"one-way cut", 3, (*faults).cut},
 	{"bad network", 4, (*faults).badNetwork},
+	{"bad port", 2, (*faults).badPort},
 	{"repeated messages", 5, (*faults).repeat},
 	{"pause", 3, (*faults).pause},
 	{"disk stall", 2, (*faults).stall},
@@ -373,6 +374,7 @@ func (f *faults) heal() {
 	c := f.c
 	f.stopped = true
 	c.Net.HealAll()
+	c.Net.SetPorts()
 	c.Net.SetFaults(simnet.Faults{})
 	c.Meta.SetDown(false)
 	c.slowMeta = false

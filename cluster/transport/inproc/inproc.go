@@ -35,7 +35,7 @@ type Route interface {
 	// Carry runs deliver on the loop of network to, or runs drop (anywhere, at any time) if the
 	// message is lost. urgent marks a message that opens or closes a connection. Such a message is
 	// delivered before everything sent later, and is lost only if the whole connection is.
-	Carry(to *Network, c transport.Class, urgent bool, deliver, drop func())
+	Carry(to *Network, c transport.Class, bytes int, urgent bool, deliver, drop func())
 }
 
 // Duplicator is a Route that may deliver a message a second time, later and even after the
@@ -74,7 +74,7 @@ type directCarrier struct{ a, b *Network }
 
 func (directCarrier) Connect(from, to *Network, _ Resets) Route { return directCarrier{from, to} }
 
-func (d directCarrier) Carry(to *Network, _ transport.Class, _ bool, deliver, _ func()) {
+func (d directCarrier) Carry(to *Network, _ transport.Class, _ int, _ bool, deliver, _ func()) {
 	from := d.a
 	if from == to {
 		from = d.b
@@ -235,7 +235,7 @@ func (e *connEnd) flush() {
 		if d, ok := c.route.(Duplicator); ok {
 			c.repeat(d, peer, transport.Class(class), ms)
 		}
-		c.route.Carry(peer.net, transport.Class(class), false, func() {
+		c.route.Carry(peer.net, transport.Class(class), bytes, false, func() {
 			if peer.conn != c || peer.closed {
 				release()
 				return
@@ -315,14 +315,14 @@ func (e *connEnd) connect() bool {
 	}
 	e.conn, c.route = c, route
 	hello := e.net.id.Hello
-	route.Carry(l.net, transport.Control, true, func() { l.accept(c, hello) }, func() {})
+	route.Carry(l.net, transport.Control, 0, true, func() { l.accept(c, hello) }, func() {})
 	return true
 }
 
 // lostRoute is the route of a connection that was never established.
 type lostRoute struct{}
 
-func (lostRoute) Carry(_ *Network, _ transport.Class, _ bool, _, drop func()) { drop() }
+func (lostRoute) Carry(_ *Network, _ transport.Class, _ int, _ bool, _, drop func()) { drop() }
 
 func (l *listener) accept(c *conn, hello transport.Hello) {
 	err := l.net.id.Check(hello, c.dialled.node)
@@ -341,7 +341,7 @@ func (l *listener) accept(c *conn, hello transport.Hello) {
 
 // notify informs the far end that the connection is gone.
 func (c *conn) notify(far *connEnd, err error) {
-	c.route.Carry(far.net, transport.Data, true, func() {
+	c.route.Carry(far.net, transport.Data, 0, true, func() {
 		if far.conn == c {
 			far.lost(err)
 		}

@@ -35,6 +35,7 @@ type Net struct {
 	faults Faults
 	cut    map[[2]string]bool // from, to
 	far    map[[2]string]time.Duration
+	ports  []Port
 
 	processes map[string]*inproc.Network
 	routes    []*route
@@ -157,10 +158,11 @@ type route struct {
 	a, b   *inproc.Network
 	resets inproc.Resets
 	last   [2][2]clock.Instant // by direction and class: when the latest delivery is due
+	stuck  [2][2]bool          // likewise: a batch has not passed a port
 }
 
 // Carry implements inproc.Route.
-func (r *route) Carry(to *inproc.Network, c transport.Class, urgent bool, deliver, drop func()) {
+func (r *route) Carry(to *inproc.Network, c transport.Class, bytes int, urgent bool, deliver, drop func()) {
 	n, w := r.net, r.net.world
 	from, dir := r.a, 0
 	if to == r.a {
@@ -174,7 +176,22 @@ func (r *route) Carry(to *inproc.Network, c transport.Class, urgent bool, delive
 		drop()
 		return
 	}
-	d := n.faults.MinDelay + time.Duration(w.Rand().Int64N(int64(n.faults.MaxDelay-n.faults.MinDelay)+1))
+	var delay time.Duration
+	if stuck := &r.stuck[dir][c]; !urgent {
+		if !*stuck {
+			var passes bool
+			if delay, passes = n.cross(from.Name(), to.Name(), c, bytes); !passes {
+				*stuck = true
+				n.after(unackedTime, r.a, r.resets.Dialler)
+				n.after(unackedTime, r.b, r.resets.Accepter)
+			}
+		}
+		if *stuck {
+			drop()
+			return
+		}
+	}
+	d := delay + n.faults.MinDelay + time.Duration(w.Rand().Int64N(int64(n.faults.MaxDelay-n.faults.MinDelay)+1))
 	at := w.Now().Add(d + n.far[[2]string{from.Name(), to.Name()}])
 	at = max(at, r.last[dir][c]+1)
 	if urgent {
