@@ -53,7 +53,7 @@ func (a *linkAgent) tell(is raftgroup.Links) {
 	switch v, _ := a.Verdict(); {
 	case is.Impaired && !was.Impaired:
 		n.cfg.Log.Info("this node's links are much slower than those between the others; leaders go elsewhere",
-			"took", v.Takes)
+			"waited", v.Takes)
 	case len(is.Parted) > len(was.Parted):
 		n.cfg.Log.Info("the link to another node is poor; leaders go to nodes that reach both", "peer", is.Parted)
 	case was.Impaired != is.Impaired || !slices.Equal(was.Parted, is.Parted):

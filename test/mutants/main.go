@@ -28,7 +28,7 @@ import (
 )
 
 // least is the minimum number of mutants, so that a lost patch fails the run.
-const least = 48
+const least = 73
 
 const testLimit = "10m"
 

@@ -31,7 +31,7 @@ var needed = [...][]tool{
 		{"/usr/share/bash-completion/bash_completion", "bash-completion"}, {"zsh", "zsh"}, {"fish", "fish"},
 		{"docker-compose", "docker-compose"}, {"nbd-client", "nbd-client"}},
 	system: {{"tgtd", "tgt"}, {"iscsiadm", "open-iscsi"}, {"multipathd", "multipath-tools"},
-		{"virt-qemu-run", "libvirt-daemon-driver-qemu"}, {"busybox", "busybox-static"},
+		{"virt-qemu-run", "libvirt-daemon-driver-qemu"}, {"busybox", "busybox-static"}, {"nft", "nftables"},
 		{"dockerd", "docker.io"}, {"qemu-system-x86_64", "qemu-system-x86"},
 		{"dh", "debhelper"}, {"lintian", "lintian"}, {"mmdebstrap", "mmdebstrap"}, {"pg_ctlcluster", "postgresql"},
 		{"restic", "restic"}, {"borg", "borgbackup"}, {"virtnbdbackup", "virtnbdbackup"}, {"make", "make"},
