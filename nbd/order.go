@@ -99,9 +99,7 @@ func (c *conn) leaveWriters() {
 // AwaitBacklog waits until the changes that clients have sent to an export have reached its Backend, or never will.
 // Call it before changing the export's data by other means than this server. id is [Info.ID], or else the name.
 func (s *Server) AwaitBacklog(ctx context.Context, id string) error {
-	s.mu.Lock()
-	set := s.writers[id]
-	s.mu.Unlock()
+	set := s.writersOf(id)
 	if set == nil {
 		return nil
 	}
@@ -115,6 +113,22 @@ func (s *Server) AwaitBacklog(ctx context.Context, id string) error {
 		return fmt.Errorf("an NBD client still has earlier writes waiting for storage: %w", err)
 	}
 	return nil
+}
+
+// AwaitDeparted is like AwaitBacklog, but only for clients that have hung up. It is cheap enough for every change.
+func (s *Server) AwaitDeparted(ctx context.Context, id string) error {
+	if set := s.writersOf(id); set != nil {
+		if departed := set.departedBefore(nil, false); len(departed) > 0 {
+			return awaitDeparted(ctx, departed)
+		}
+	}
+	return nil
+}
+
+func (s *Server) writersOf(id string) *writerSet {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.writers[id]
 }
 
 // awaitTurn waits until the connection may begin a change.

@@ -175,7 +175,7 @@ func TestClientThatLeavesRightAfterItsHandshakeIsAwaited(t *testing.T) {
 	nc.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
-	if err := s.AwaitBacklog(ctx, e[0].Info.ID); err == nil {
+	if s.AwaitDeparted(ctx, e[0].Info.ID) == nil || s.AwaitBacklog(ctx, e[0].Info.ID) == nil {
 		t.Error("nobody waits for the unread write")
 	}
 }

@@ -197,4 +197,4 @@ func TestFrontends(t *testing.T) {
 	}
 }
 
-func (f *frontend) AwaitBacklog(context.Context, block.VolumeID) error { return nil }
+func (f *frontend) AwaitBacklog(context.Context, block.VolumeID, Step) error { return nil }

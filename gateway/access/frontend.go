@@ -19,18 +19,28 @@ type Frontend interface {
 	Disconnect(ctx context.Context, id block.VolumeID, r gateway.Release) (int, error)
 	// Review puts the clients that wait for a volume of another gateway through Gate.Admit again.
 	Review(ctx context.Context) error
-	// AwaitBacklog returns when no change that it has received for a volume can land after those of a client that
-	// enters now (F10).
-	AwaitBacklog(ctx context.Context, id block.VolumeID) error
+	// AwaitBacklog keeps what its departed clients have sent for a volume from landing after the changes of another
+	// client, which is about to take a step (F10).
+	AwaitBacklog(ctx context.Context, id block.VolumeID, before Step) error
 }
+
+// Step is what a client is about to do.
+type Step int
+
+// Changes over NBD are no Step, since its server orders them by itself.
+const (
+	NBDOpen Step = iota
+	ISCSILogin
+	ISCSIChange
+)
 
 // Register adds a frontend. All must be registered before any of them, or the gateway's API, begins to serve.
 func (g *Gate) Register(f Frontend) { g.frontends = append(g.frontends, f) }
 
 // AwaitBacklog calls that method of all frontends.
-func (g *Gate) AwaitBacklog(ctx context.Context, id block.VolumeID) error {
+func (g *Gate) AwaitBacklog(ctx context.Context, id block.VolumeID, before Step) error {
 	for _, f := range g.frontends {
-		if err := f.AwaitBacklog(ctx, id); err != nil {
+		if err := f.AwaitBacklog(ctx, id, before); err != nil {
 			return block.Wrap(block.Unavailable, err, "volume %s", id)
 		}
 	}

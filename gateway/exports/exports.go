@@ -105,6 +105,9 @@ func (e volumeExports) open(ctx context.Context, p permitted) (*nbd.Export, erro
 	if p.client.Session != (nbd.Session{}) && p.client.SessionID != p.sessionID() { // nothing could fence it (F7)
 		return nil, block.Errorf(block.Unavailable, "the name or the grants of %s have just changed: try again", p.name)
 	}
+	if err := e.gate.AwaitBacklog(ctx, p.ID, access.NBDOpen); err != nil {
+		return nil, err
+	}
 	u, err := e.gate.Open(ctx, p.name, p.Permit, clientOf(p.client))
 	if replaced := (*access.ReplacedError)(nil); errors.As(err, &replaced) {
 		return nil, fmt.Errorf("%w: %v", nbd.ErrReplaced, replaced)

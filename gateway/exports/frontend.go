@@ -46,6 +46,12 @@ func (f Frontend) Disconnect(ctx context.Context, id block.VolumeID, r gateway.R
 func (f Frontend) Review(context.Context) error { return nil }
 
 // AwaitBacklog implements access.Frontend.
-func (f Frontend) AwaitBacklog(ctx context.Context, id block.VolumeID) error {
-	return f.Server.AwaitBacklog(ctx, id.String())
+func (f Frontend) AwaitBacklog(ctx context.Context, id block.VolumeID, before access.Step) error {
+	switch before {
+	case access.ISCSILogin:
+		return f.Server.AwaitBacklog(ctx, id.String())
+	case access.ISCSIChange:
+		return f.Server.AwaitDeparted(ctx, id.String())
+	}
+	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/payload"
 )
@@ -110,6 +111,14 @@ func (u *sharedUnit) begin() (*attachedUse, error) {
 		return a, nil
 	}
 	return nil, u.standbyError()
+}
+
+// beginChange is like begin, but first waits for the backlog of NBD clients that have left (F10).
+func (u *sharedUnit) beginChange(ctx context.Context) (*attachedUse, error) {
+	if err := u.v.gate.AwaitBacklog(ctx, u.id, access.ISCSIChange); err != nil {
+		return nil, err
+	}
+	return u.begin()
 }
 
 // end counts an operation as ended. If err says that the attachment is over, because another gateway took
@@ -226,7 +235,7 @@ func (u *sharedUnit) Prefetch(ctx context.Context, off, n int64) error {
 
 // WriteAt implements block.Device.
 func (u *sharedUnit) WriteAt(ctx context.Context, p []byte, off int64, f block.Flags) error {
-	a, err := u.begin()
+	a, err := u.beginChange(ctx)
 	if err != nil {
 		return err
 	}
@@ -241,7 +250,7 @@ func (u *sharedUnit) WriteAt(ctx context.Context, p []byte, off int64, f block.F
 
 // WriteBuf implements block.Device. It handles unaligned writes as WriteAt does.
 func (u *sharedUnit) WriteBuf(ctx context.Context, b *payload.Buf, off int64, f block.Flags) error {
-	a, err := u.begin()
+	a, err := u.beginChange(ctx)
 	if err != nil {
 		b.Release()
 		return err
@@ -272,7 +281,7 @@ func (u *sharedUnit) Flush(ctx context.Context) error {
 
 // Trim implements block.Device.
 func (u *sharedUnit) Trim(ctx context.Context, off, n int64, f block.Flags) error {
-	a, err := u.begin()
+	a, err := u.beginChange(ctx)
 	if err != nil {
 		return err
 	}
@@ -281,7 +290,7 @@ func (u *sharedUnit) Trim(ctx context.Context, off, n int64, f block.Flags) erro
 
 // WriteZeroes implements block.Device.
 func (u *sharedUnit) WriteZeroes(ctx context.Context, off, n int64, f block.Flags) error {
-	a, err := u.begin()
+	a, err := u.beginChange(ctx)
 	if err != nil {
 		return err
 	}

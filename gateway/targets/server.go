@@ -126,7 +126,7 @@ type Server struct {
 // share returns the volume's unit for one session. The unit is standby if another gateway has the
 // volume, and otherwise active. release ends the session's use.
 func (v *Server) share(ctx context.Context, g block.Geometry) (*sharedUnit, error) {
-	if err := v.gate.AwaitBacklog(ctx, g.ID); err != nil {
+	if err := v.gate.AwaitBacklog(ctx, g.ID, access.ISCSILogin); err != nil {
 		return nil, err
 	}
 	u := v.use(g.ID, nil)
@@ -218,7 +218,10 @@ func (v *Server) Disconnect(ctx context.Context, id block.VolumeID, r gateway.Re
 }
 
 // AwaitBacklog implements access.Frontend. Running commands have reached the volume, so nothing has to be waited for.
-func (v *Server) AwaitBacklog(_ context.Context, id block.VolumeID) error {
+func (v *Server) AwaitBacklog(_ context.Context, id block.VolumeID, before access.Step) error {
+	if before == access.ISCSIChange {
+		return nil
+	}
 	if u := v.find(id); u != nil {
 		v.server.HoldBacklog(u.unit)
 	}

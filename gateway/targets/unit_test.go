@@ -143,6 +143,7 @@ type side struct {
 	last    *onShelf
 	hold    chan struct{}
 	refuses atomic.Bool
+	nbd     departedClient
 }
 
 func newBench(t *testing.T) *bench {
@@ -208,6 +209,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	var stop func(context.Context) error
 	s.targets, stop = New(t.Context(), s.Config)
 	s.Gate.Register(s.targets)
+	s.Gate.Register(&s.nbd)
 	s.targets.Accept(func(err error) { t.Error(err) })
 	s.Loop.Call(func() { s.owners.Start(t.Context()) })
 	server := grpc.NewServer(grpc.ChainUnaryInterceptor(api.KeepKinds, peers.Addressed(id)))
