@@ -188,3 +188,29 @@ func TestSuspendedDiskIsDrained(t *testing.T) {
 		return cmp.Or(c.quiesce(l), c.verify(l.w))
 	})
 }
+
+func TestReadsGoOnAsFileSystemsFillInTurn(t *testing.T) {
+	o := withoutTier(85)
+	o.VolumeBytes = 64 << 20
+	script(t, o, func(c *Cluster, l *load) error {
+		first, err := c.suspendOne()
+		if err != nil {
+			return err
+		}
+		for _, s := range c.nodes {
+			if s == first {
+				continue
+			}
+			s.hog()
+			c.resume(l)
+			failed := l.w.failed
+			if !c.runUntil(2*time.Minute, func() bool { return l.w.failed > failed }) {
+				return fmt.Errorf("no write was refused")
+			}
+			if err := cmp.Or(c.quiesce(l), c.verify(l.w)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
