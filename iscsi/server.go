@@ -338,11 +338,12 @@ func (s *Server) Disconnect(ctx context.Context, u *scsi.Unit) (int, error) {
 	return len(all), nil
 }
 
-// Drop is like Disconnect, but does not wait. It calls before with the target of each session that it is about to end.
-func (s *Server) Drop(u *scsi.Unit, before func(target string)) {
+// Drop is like Disconnect, but does not wait. It ends only the sessions for whose target match returns true.
+func (s *Server) Drop(u *scsi.Unit, match func(target string) bool) {
 	for _, n := range s.sharing(u) {
-		before(n.target.Name)
-		n.c.nc.Close()
+		if match(n.target.Name) {
+			n.c.nc.Close()
+		}
 	}
 }
 

@@ -134,6 +134,16 @@ func (o *Others) Users(ctx context.Context, id string, volume block.VolumeID) (h
 	return hosts
 }
 
+// Sessions returns the iSCSI sessions of another gateway.
+func (o *Others) Sessions(ctx context.Context, g meta.GatewayMeta) (all []*api.ISCSISession, err error) {
+	err = CallGateway(ctx, CallTimeout, o.Creds, g, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		got, err := api.NewISCSIAdminClient(conn).ListSessions(ctx, &api.ListSessionsRequest{Forwarded: true})
+		all = got.GetSessions()
+		return err
+	})
+	return all, err
+}
+
 // call calls a gateway. The error has kind Unavailable if the gateway does not answer.
 func (o *Others) call(ctx context.Context, id string, limit time.Duration,
 	ask func(context.Context, grpc.ClientConnInterface) error) error {

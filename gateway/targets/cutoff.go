@@ -10,27 +10,60 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// cutOffPoll is how soon sessions end after the gateway has lost the cluster.
-const cutOffPoll = 250 * time.Millisecond
+const (
+	// cutOffPoll is how soon sessions end after the gateway has lost the cluster.
+	cutOffPoll = 250 * time.Millisecond
+	// surveyEvery is how often the other gateways are asked for their sessions.
+	surveyEvery = 5 * time.Second
+	// onlyPathAfter is the number of surveys that a host has to log in on its other paths.
+	onlyPathAfter = 3
+)
 
 // watchCutOff makes the paths through this gateway fail while it is cut off (F11), as if it had died. An error in
 // answer to a command would move multipath sooner, but would reach the applications of a host with one path.
 func (v *Server) watchCutOff() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
-	watching.Go(func() {
-		tick := time.NewTicker(cutOffPoll)
-		defer tick.Stop()
+	every := func(pause time.Duration, do func()) {
 		for {
 			select {
 			case <-ctx.Done():
 				return
-			case <-tick.C:
-				v.dropCutOff()
+			case <-time.After(pause):
+				do()
 			}
 		}
-	})
+	}
+	watching.Go(func() { every(cutOffPoll, v.dropCutOff) })
+	watching.Go(func() { every(surveyEvery, func() { v.surveyPaths(ctx) }) })
 	return func() { cancel(); watching.Wait() }
+}
+
+// surveyPaths finds the targets to which this gateway is the only path. Their hosts have nowhere to go, and fail
+// their requests if they cannot log in for long. Once the gateway is cut off, it is too late to ask.
+func (v *Server) surveyPaths(ctx context.Context) {
+	onlyHere, complete := map[string]int{}, true
+	for _, s := range v.Sessions() {
+		onlyHere[s.Target] = 0
+	}
+	for _, g := range v.view.others() {
+		if len(onlyHere) == 0 {
+			break
+		}
+		sessions, err := v.others.Sessions(ctx, g)
+		complete = complete && err == nil
+		for _, s := range sessions {
+			delete(onlyHere, s.Target)
+		}
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for target := range onlyHere {
+		if onlyHere[target] = v.onlyHere[target]; complete {
+			onlyHere[target]++
+		}
+	}
+	v.onlyHere = onlyHere
 }
 
 func (v *Server) dropCutOff() {
@@ -40,10 +73,14 @@ func (v *Server) dropCutOff() {
 	v.mu.Unlock()
 	for _, u := range units {
 		if v.gate.CutOffFrom(u.id) && len(v.view.others()) > 0 {
-			v.server.Drop(u.unit, func(target string) {
+			v.server.Drop(u.unit, func(target string) bool {
 				v.mu.Lock()
 				defer v.mu.Unlock()
+				if v.onlyHere[target] >= onlyPathAfter {
+					return false
+				}
 				v.dropped[target] = u.id
+				return true
 			})
 		}
 	}

@@ -121,6 +121,8 @@ type Server struct {
 	units map[block.VolumeID]*sharedUnit
 	// dropped has the targets that take no logins, each with a volume that the gateway is cut off from.
 	dropped map[string]block.VolumeID
+	// onlyHere counts, for each target in use, the surveys in a row that have found no session at another gateway.
+	onlyHere map[string]int
 }
 
 // share returns the volume's unit for one session. The unit is standby if another gateway has the

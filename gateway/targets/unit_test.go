@@ -143,6 +143,7 @@ type side struct {
 	last    *onShelf
 	hold    chan struct{}
 	refuses atomic.Bool
+	cutOff  atomic.Bool
 	nbd     departedClient
 }
 
@@ -180,7 +181,8 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	s.Gateway = gateway.New(gateway.Options{Loop: s.Loop, Storage: storage, DetachAfter: 50 * time.Millisecond,
 		Others: around{s.Others, s}})
 	s.Gate = access.New(access.Config{ID: id, Store: s.Store, Gateway: s.Gateway, Others: s.Others,
-		Activity: activity.New(s.Gateway.Volumes, Protocol)})
+		CutOffFrom: func(block.VolumeID) bool { return s.cutOff.Load() },
+		Activity:   activity.New(s.Gateway.Volumes, Protocol)})
 	t.Cleanup(s.Gate.Close)
 	var err error
 	if s.Listener, err = iscsi.Listen(t.Context(), "127.0.0.1:0"); err != nil {
@@ -215,6 +217,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	server := grpc.NewServer(grpc.ChainUnaryInterceptor(api.KeepKinds, peers.Addressed(id)))
 	api.RegisterPeerServer(server, peers.API{Log: s.Log, Self: id, Gateway: s.Gateway,
 		Reservations: s.targets.ReloadReservations})
+	api.RegisterISCSIAdminServer(server, sessionLister{s: s})
 	answering := make(chan error, 1)
 	go func() { answering <- server.Serve(l) }()
 	t.Cleanup(func() {
