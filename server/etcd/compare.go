@@ -201,8 +201,8 @@ func (e *Server) compareAt(ctx context.Context, peers *http.Client, revision int
 // hashOf asks a member until ctx ends, by a call of etcd's own, which older builds answer too.
 func (e *Server) hashOf(ctx context.Context, peers *http.Client, m *membership.Member,
 	revision int64) (mvcc.KeyValueHash, error) {
-	for m != nil && len(m.PeerURLs) > 0 && ctx.Err() == nil {
-		r, err := etcdserver.HashByRev(ctx, e.etcd.Server.Cluster().ID(), peers, m.PeerURLs[0], revision)
+	for m != nil && ctx.Err() == nil {
+		r, err := etcdserver.HashByRev(ctx, e.etcd.Server.Cluster().ID(), peers, e.urlOf(m), revision)
 		if err == nil {
 			return mvcc.KeyValueHash{Hash: r.Hash, CompactRevision: r.CompactRevision, Revision: r.HashRevision}, nil
 		}

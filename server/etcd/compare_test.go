@@ -215,6 +215,30 @@ func TestADamagedMemberServesNobody(t *testing.T) {
 	}
 }
 
+// TestMovedMembersAreCompared: each takes the address of the next one, so etcd's list leads a member to itself.
+func TestMovedMembersAreCompared(t *testing.T) {
+	t.Parallel()
+	c := newThreeVoters(t)
+	must(t, putRecord(t.Context(), c.members[1], "record", `{"size":3221225472}`))
+	at, moved := map[uint64]enroll.Address{}, [3]Peers{}
+	for i := range moved {
+		moved[i] = *c.configs[(i+1)%3].Peers
+		moved[i].Name, moved[i].Members = c.configs[i].Peers.Name, nil
+		at[c.members[i].Status().ID] = moved[i].Addr
+	}
+	for i := len(moved) - 1; i >= 0; i-- {
+		c.stop(i)
+	}
+	replaceInDatabase(t, c.configs[1], "3221225472", "1073741824")
+	for i := range moved {
+		c.configs[i].Peers = &moved[i]
+		c.start(i)
+		must(t, c.members[i].Redirect(at))
+	}
+	c.until("it is outvoted", func() bool { return errors.Is(c.members[1].Doubt(), ErrOutvoted) })
+	c.until("the others are trusted", func() bool { return c.members[0].Trusted() && c.members[2].Trusted() })
+}
+
 // TestBusyMembersDoNotDiffer compares while keys are written, deleted and compacted.
 func TestBusyMembersDoNotDiffer(t *testing.T) {
 	t.Parallel()

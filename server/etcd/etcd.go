@@ -62,6 +62,8 @@ type Server struct {
 	doubt atomic.Pointer[error]
 	// detours lead to members that have moved, by their ids.
 	detours map[uint64]detour
+	// moved has the URLs of the detours, for other goroutines.
+	moved sync.Map
 	// ignored has the names last given to Ignore.
 	ignored []string
 	pulse   pulse

@@ -3,6 +3,7 @@ package etcd
 import (
 	"slices"
 
+	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	stats "go.etcd.io/etcd/server/v3/etcdserver/api/v2stats"
 
@@ -26,6 +27,7 @@ func (e *Server) Redirect(to map[uint64]enroll.Address) error {
 		id := uint64(m.ID)
 		switch addr := to[id]; {
 		case addr == "", m.ID == s.MemberID(), slices.Contains(m.PeerURLs, PeerURL(addr)):
+			e.moved.Delete(m.ID)
 		case old[id].to == addr:
 			e.detours[id] = old[id]
 			delete(old, id)
@@ -36,11 +38,29 @@ func (e *Server) Redirect(to map[uint64]enroll.Address) error {
 			if err := t.Start(); err != nil {
 				return err
 			}
+			e.moved.Store(m.ID, PeerURL(addr))
 			t.AddPeer(m.ID, []string{PeerURL(addr)})
 			e.detours[id] = detour{addr, t}
 		}
 	}
 	return nil
+}
+
+// urlOf returns where a member is now. It is empty if another member has moved there, which would answer in its place.
+func (e *Server) urlOf(m *membership.Member) string {
+	if url, ok := e.moved.Load(m.ID); ok {
+		return url.(string)
+	}
+	taken := e.etcd.Server.Cfg.PeerURLs.StringSlice()
+	for _, other := range e.etcd.Server.Cluster().Members() {
+		if url, ok := e.moved.Load(other.ID); ok {
+			taken = append(taken, url.(string))
+		}
+	}
+	if len(m.PeerURLs) == 0 || slices.Contains(taken, m.PeerURLs[0]) {
+		return ""
+	}
+	return m.PeerURLs[0]
 }
 
 // Ignore drops the messages to and from the members with these names, until the next call. Unlike Peers.TLS, it also
