@@ -6,7 +6,6 @@ import (
 	"syscall"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/server/etcd"
 )
 
 // full reports whether a task of the server keeps failing because the file system of its data folder is full.
@@ -22,7 +21,7 @@ func checkRoomWithout(all []serverView, s serverView) error {
 	var full []serverView
 	voters, sound := 0, 0
 	for _, o := range all {
-		if role := o.heard.Etcd.Role; role != etcd.Voter && role != etcd.Leader {
+		if !o.votes() {
 			continue
 		}
 		switch voters++; {
@@ -33,7 +32,7 @@ func checkRoomWithout(all []serverView, s serverView) error {
 			sound++
 		}
 	}
-	if len(full) == 0 || 2*sound > voters || !s.heard.up {
+	if len(full) == 0 || 2*sound > voters || !s.heard.up || !s.votes() {
 		return nil
 	}
 	return block.Errorf(block.Busy,

@@ -23,4 +23,8 @@ func TestNoMajorityRestsOnAFullServer(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
+	all[3].heard.Etcd.Role = etcd.Learner
+	if err := checkRoomWithout(all[2:4], all[3]); err != nil {
+		t.Errorf("a learner must stay: %v", err)
+	}
 }

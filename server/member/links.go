@@ -190,8 +190,12 @@ func (all badLinks) problems() (out []*api.Problem) {
 }
 
 // checkStop fails with kind Busy if the stop of s would leave the work to servers with worse links. So the worst one
-// may always stop, and a network that is poor everywhere prevents no upgrade.
+// may always stop, and a network that is poor everywhere prevents no upgrade. No number of poor links outweighs a broken one.
 func (all badLinks) checkStop(s enroll.Server) error {
+	broken := slices.DeleteFunc(slices.Clone(all), func(l badLink) bool { return !l.found.Fault.Blocks() })
+	if len(broken) > 0 {
+		all = broken
+	}
 	for _, l := range all {
 		if !l.touches(s) && max(all.count(l.from), all.count(l.to)) > all.count(s) {
 			return block.Errorf(block.Busy, "without %s, the cluster would depend on a faulty link: %s; first %s", s, l,

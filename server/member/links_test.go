@@ -59,6 +59,16 @@ func TestBadLinks(t *testing.T) {
 	}
 }
 
+func TestBrokenLinkInAPoorNetwork(t *testing.T) {
+	all := threeVoters(netprobe.Slow, "12 13 21 31")
+	all[1].heard.Links.Bad[3] = netprobe.Result{Fault: netprobe.Unreachable}
+	for _, s := range all {
+		if err := badLinksOf(all).checkStop(s.Server); (err != nil) != (s.Number == 1) {
+			t.Errorf("the stop of %s: %v", s, err)
+		}
+	}
+}
+
 func TestDeadServerHasNoBadLinks(t *testing.T) {
 	all := threeVoters(netprobe.Unreachable, "13 23 31")
 	all[0].heard.Links.Hears, all[1].heard.Links.Hears, all[2].heard.up = []uint32{2}, []uint32{1}, false
