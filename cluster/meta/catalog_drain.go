@@ -29,7 +29,7 @@ func (d *Drains) HasNode(node block.NodeID) bool { return d.nodes[node] }
 // Change applies a change of a key below DrainsPrefix.
 func (d *Drains) Change(kv KV) error {
 	if kv.sum == damaged {
-		return errDamaged(kv.Key)
+		return errDamaged(kv.Key, wrongSum)
 	}
 	name := strings.TrimPrefix(kv.Key, DrainsPrefix)
 	if d.nodes == nil {

@@ -35,8 +35,10 @@ const damagedValue = "(damaged)"
 const DropDamaged = "restore etcd from a backup, or give the record up with `firn up --drop-damaged KEY` (in an etcd of your own: `etcdctl del KEY`). " +
 	"Volumes that were ever attached, groups, nodes and access rules then come back from the disks; other settings must be made again"
 
-func errDamaged(key string) error {
-	return block.Errorf(block.Corrupt, "the record with the key %q in etcd is damaged: %s", key, DropDamaged)
+const wrongSum = "its checksum is wrong"
+
+func errDamaged(key, why string) error {
+	return block.Errorf(block.Corrupt, "the record with the key %q in etcd is damaged (%s): %s", key, why, DropDamaged)
 }
 
 func checksum(key string, value []byte) uint64 {

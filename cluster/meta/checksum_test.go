@@ -70,6 +70,25 @@ func TestADamagedRecordIsNeitherUsedNorWritten(t *testing.T) {
 	f.create("db")
 }
 
+// These records block a start. They have no checksum, as after an upgrade.
+func TestTheAdviceForADamagedRecordWorks(t *testing.T) {
+	f := newFixture(t, 1)
+	for key, read := range map[string]func(meta.KV) error{
+		meta.ClusterKey:      func(kv meta.KV) error { _, err := meta.DecodeCluster(kv); return err },
+		meta.GroupCounterKey: func(kv meta.KV) error { _, err := meta.DecodeCounter(kv); return err },
+		meta.NodeKey(1):      func(kv meta.KV) error { _, err := meta.DecodeNode(kv); return err },
+	} {
+		for _, value := range []string{"x", "{} ", `{"v":1} `} {
+			r, err := f.s.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Put(key, []byte(value), 0), meta.Read(key)}})
+			f.ok(err)
+			f.want(read(r.Read[0]), block.Corrupt, "--drop-damaged")
+			if dropped, err := meta.DropRecord(ctx, f.s, key); !dropped {
+				t.Errorf("%s with %q stays: %v", key, value, err)
+			}
+		}
+	}
+}
+
 func TestScrubRepairs(t *testing.T) {
 	f := newFixture(t, 1)
 	volume, name := meta.VolumeKey(f.create("db").ID), meta.NameKey("db")

@@ -72,6 +72,8 @@ func (kv KV) isDamaged() bool {
 		_, err = DecodeGroup(kv)
 	case strings.HasPrefix(kv.Key, NodesPrefix):
 		_, err = DecodeNode(kv)
+	case kv.Key == ClusterKey:
+		_, err = DecodeCluster(kv)
 	default:
 		return json.NewDecoder(bytes.NewReader(kv.Value)).Decode(&struct{}{}) != nil
 	}

@@ -218,7 +218,7 @@ func (t *Txn) check() error {
 					len(op.value), op.key)
 			}
 			if string(op.value) == damagedValue {
-				return errDamaged(op.key)
+				return errDamaged(op.key, wrongSum)
 			}
 			if op.kind != opRead {
 				if changed[op.key] {

@@ -423,20 +423,20 @@ func decode(kv KV, into any, at *int) error { return decodeUpTo(Format, kv, into
 // decodeUpTo is like decode, but accepts format versions up to format, which may be higher than Format.
 func decodeUpTo(format int, kv KV, into any, at *int) error {
 	if string(kv.Value) == damagedValue {
-		return errDamaged(kv.Key)
+		return errDamaged(kv.Key, wrongSum)
 	}
 	if len(kv.Value) > MaxValueBytes {
 		return block.Errorf(block.Corrupt, "key %q: a value of %d bytes", kv.Key, len(kv.Value))
 	}
 	if err := json.NewDecoder(bytes.NewReader(kv.Value)).Decode(into); err != nil {
-		return block.Wrap(block.Corrupt, err, "key %q does not decode", kv.Key)
+		return errDamaged(kv.Key, "it does not decode: "+err.Error())
 	}
 	if *at > format {
 		return block.Errorf(block.Unsupported, "key %q has format %d, this build knows up to %d: upgrade it",
 			kv.Key, *at, format)
 	}
 	if *at < 1 {
-		return block.Errorf(block.Corrupt, "key %q has no format version", kv.Key)
+		return errDamaged(kv.Key, "it has no format version")
 	}
 	return nil
 }
@@ -467,7 +467,7 @@ func DecodeVolume(kv KV) (v VolumeMeta, err error) {
 		return VolumeMeta{}, err
 	}
 	bad := func(why string) (VolumeMeta, error) {
-		return VolumeMeta{}, block.Errorf(block.Corrupt, "key %q: %s", kv.Key, why)
+		return VolumeMeta{}, errDamaged(kv.Key, why)
 	}
 	switch {
 	case v.ID.IsZero():
@@ -523,7 +523,7 @@ func DecodeGroup(kv KV) (g GroupMeta, err error) {
 		return GroupMeta{}, err
 	}
 	bad := func(why string) (GroupMeta, error) {
-		return GroupMeta{}, block.Errorf(block.Corrupt, "key %q: %s", kv.Key, why)
+		return GroupMeta{}, errDamaged(kv.Key, why)
 	}
 	if g.ID == 0 || len(g.Replicas) == 0 || len(g.Replicas) > 4*MaxReplicas {
 		return bad("a group without an id, or with an impossible number of replicas")
@@ -562,12 +562,11 @@ func DecodeNode(kv KV) (n NodeMeta, err error) {
 		return NodeMeta{}, err
 	}
 	if n.ID == 0 || n.ID > MaxNodeID {
-		return NodeMeta{}, block.Errorf(block.Corrupt, "key %q: a node without a legal id", kv.Key)
+		return NodeMeta{}, errDamaged(kv.Key, "a node without a legal id")
 	}
 	for _, d := range n.Disks {
 		if d.ID.IsZero() || d.CapacityBytes < 0 {
-			return NodeMeta{}, block.Errorf(block.Corrupt, "key %q: a disk without an id, or of an impossible size",
-				kv.Key)
+			return NodeMeta{}, errDamaged(kv.Key, "a disk without an id, or of an impossible size")
 		}
 	}
 	return n, nil
@@ -594,7 +593,7 @@ func DecodeGateway(kv KV) (g GatewayMeta, err error) {
 // DecodeCluster decodes the cluster's value.
 func DecodeCluster(kv KV) (c ClusterMeta, err error) {
 	if err = decodeUpTo(feature.Access.RecordVersion(), kv, &c, &c.V); err == nil && c.ID.IsZero() {
-		err = block.Errorf(block.Corrupt, "key %q: a cluster without an id", kv.Key)
+		err = errDamaged(kv.Key, "a cluster without an id")
 	}
 	return c, err
 }
@@ -612,7 +611,7 @@ func DecodeCounter(kv KV) (uint64, error) {
 	}
 	n, err := strconv.ParseUint(string(kv.Value), 10, 64)
 	if err != nil {
-		return 0, block.Errorf(block.Corrupt, "key %q: %.40q is not a number", kv.Key, kv.Value)
+		return 0, errDamaged(kv.Key, "it is not a number")
 	}
 	return n, nil
 }

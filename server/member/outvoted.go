@@ -35,7 +35,7 @@ func (m *Member) outvoted(ctx context.Context, of uint64) (bool, error) {
 	for _, key := range meta.Inspect(theirs).Damaged {
 		if !slices.Contains(own.Damaged, key) {
 			return false, block.Errorf(block.Corrupt,
-				"it is kept as it is, because the record %q is damaged at the voters, and not here", key)
+				"it is kept as it is, because the record %q is damaged at the voters, and not here: give the record up with `firn up --drop-damaged KEY`; or, to give up the voters instead, stop them and run `firn rescue` on that server", key)
 		}
 	}
 	return err == nil, err

@@ -34,9 +34,12 @@ func (m *Member) readRoster(ctx context.Context) (enroll.Roster, meta.KV, error)
 	if err != nil || !kv.Exists() {
 		return r.Roster, kv, err
 	}
-	if err := json.Unmarshal(kv.Value, &r); err != nil || r.V > meta.Format {
+	if err := json.Unmarshal(kv.Value, &r); r.V > meta.Format {
 		return r.Roster, kv, block.Errorf(block.Unsupported,
-			"the list of servers is damaged, or was written by a newer firn: upgrade this server")
+			"the list of servers was written by a newer firn: upgrade this server")
+	} else if err != nil {
+		return r.Roster, kv, block.Errorf(block.Corrupt,
+			"the list of servers in etcd is damaged: if this lasts, start one server with `--drop-damaged %s`, which writes it again", kv.Key)
 	}
 	m.adopt(r.Roster)
 	if r.Etcd != m.state().Roster.Etcd {

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"bytes"
 	"os"
 	"regexp"
 	"strings"
@@ -20,16 +19,19 @@ func (m *labMachine) damageEtcd(old, changed string) {
 		m.t.Fatal(err)
 	}
 	defer f.Close()
-	var text []byte
-	process.Until(m.t, "etcd has stored "+old, func() bool {
-		text, err = os.ReadFile(f.Name())
-		return err == nil && bytes.Contains(text, []byte(old))
-	})
-	for _, at := range regexp.MustCompile(regexp.QuoteMeta(old)).FindAllIndex(text, -1) {
-		if _, err := f.WriteAt([]byte(changed), int64(at[0])); err != nil {
-			m.t.Fatal(err)
+	hit := false
+	// A running etcd may copy a page between the read and the write.
+	process.Until(m.t, "etcd has "+changed+" in place of "+old, func() bool {
+		text, _ := os.ReadFile(f.Name())
+		found := regexp.MustCompile(regexp.QuoteMeta(old)).FindAllIndex(text, -1)
+		for _, at := range found {
+			if _, err := f.WriteAt([]byte(changed), int64(at[0])); err != nil {
+				m.t.Fatal(err)
+			}
+			hit = true
 		}
-	}
+		return hit && len(found) == 0
+	})
 }
 
 // TestDamagedRecordOnOneServer follows the advice of `firn health` (D1).
@@ -55,6 +57,21 @@ func TestDamagedRecordOnOneServer(t *testing.T) {
 	m.up("--drop-damaged", key)
 	m.io("db", "read -P 7 2G 64k")
 	m.eventually("health")
+}
+
+// TestOnlyGoodMemberOfEtcdIsKept damages the only voter, which so outvotes its learner (D2).
+func TestOnlyGoodMemberOfEtcdIsKept(t *testing.T) {
+	t.Parallel()
+	voter := newServerLab(t).machine().up()
+	learner := voter.grow(1)[0]
+	voter.awaitEtcd(1, 1)
+	voter.firn("volume", "create", "db", "3G")
+	voter.damageEtcd("3221225472", "1073741824")
+	learner.awaitInHealth("is kept as it is")
+	voter.server.Kill()
+	if list := learner.firn("rescue", "--dry-run"); !strings.Contains(list, "db") || strings.Contains(list, "damaged") {
+		t.Error(list)
+	}
 }
 
 // TestDamagedMemberOfEtcdIsMadeAnew damages the member that leads and that all servers ask, while it runs (D2).
