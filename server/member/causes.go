@@ -29,6 +29,10 @@ func (s serverView) causes() []*api.Problem {
 		p.Code, p.What = api.ProblemServerOldCopy, fmt.Sprintf("%s was started from an old copy, and is refused", s)
 		p.Remedy = fmt.Sprintf("start the original and all other servers, and read `firn health` on each, in case the copy has served old data; if the original is gone, replace it with `firn server rm %s`, `firn invite` and `firn join`",
 			s.Name())
+	case h.split:
+		p.Code = api.ProblemServerOldCopy
+		p.What = fmt.Sprintf("%s and this server refuse each other: one has run with an old copy of a third server, so each may have writes that the other lacks", s)
+		p.Remedy = "choose whose data to keep, stop the other server, and run `firn rescue` on the chosen one (`firn server rm` if it has a majority); the one that was off when the copy started has the writes from before the rollback"
 	case h.expired:
 		p.What = fmt.Sprintf("%s and this server cannot connect: one finds the other's certificate expired", s)
 	case h.ahead.Abs() > maxClockSkew:

@@ -41,7 +41,9 @@ func (m *Member) seen(id string) uint64 { return max(m.peers.get(id).clock, m.st
 
 // addressed returns h with the clocks for one server.
 func (m *Member) addressed(h hello, to string) hello {
-	h.To, h.Clock, h.Seen = to, m.state().told(to), m.seen(to)
+	s := m.state()
+	h.To, h.Clock, h.Seen = to, s.told(to), m.seen(to)
+	h.Behind, h.Absence = s.behind(to), s.Absences[to]
 	return h
 }
 
@@ -49,6 +51,7 @@ func (m *Member) addressed(h hello, to string) hello {
 func (m *Member) storeClocks(raise bool) error {
 	return m.save(func(s *savedState) error {
 		old := *s
+		s.Absences = m.absences(s)
 		if raise && len(s.Roster.Servers) > 1 {
 			s.Clock += clockStep
 		}
@@ -65,8 +68,8 @@ func (m *Member) storeClocks(raise bool) error {
 	})
 }
 
-// compareClocks reports whether neither the sender of a hello nor this server is an old copy. If this one is, it stops
-// for good. seen is the sender's clock as it was known before.
+// compareClocks reports whether neither the sender of a hello nor this server is an old copy, and the two have not run
+// with different copies of a third. If this one is a copy, it stops for good. seen is the sender's clock as known before.
 func (m *Member) compareClocks(theirs hello, seen uint64) bool {
 	s := m.state()
 	own := s.told(theirs.ID)
@@ -75,9 +78,10 @@ func (m *Member) compareClocks(theirs hello, seen uint64) bool {
 	} else if theirs.To != s.Self.ID {
 		return false
 	}
-	ok := theirs.Clock >= seen && theirs.Seen <= own
+	split := s.Absences[theirs.ID].contradicts(theirs.Absence)
+	ok := theirs.Clock >= seen && theirs.Seen <= own && !split
 	m.peers.update(theirs.ID, func(p *peerState) {
-		switch {
+		switch p.split = split; {
 		case ok && theirs.Asking:
 			p.checked, p.oldCopy = time.Now(), false
 		case ok:

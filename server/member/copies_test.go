@@ -43,7 +43,7 @@ func (m *Member) receive(h hello) hello {
 
 func exchange(from, to *Member) {
 	mine := from.addressed(from.hello(), to.Self().ID)
-	from.compareClocks(to.receive(mine), mine.Seen)
+	from.noteAnswer(mine, to.receive(mine), nil)
 }
 
 func runTogether(all ...*Member) {
@@ -98,6 +98,42 @@ func TestOldCopyNeverVotes(t *testing.T) {
 		}
 		if exchange(b, c); !letsVote(c, b) || c.servers()[1].causes() != nil {
 			t.Error("the original is refused")
+		}
+	}
+}
+
+// restartTogether lets servers run that have lost touch with all others.
+func restartTogether(all ...*Member) {
+	for _, m := range all {
+		m.peers.all = nil
+		m.current.Store(must(Open(m.cfg)).state())
+	}
+	runTogether(all...)
+}
+
+func TestServerThatRanWithACopyStaysApart(t *testing.T) {
+	for _, caughtUp := range []bool{false, true} {
+		a, b, c := offlineServers(t)
+		old := copyOf(t, b)
+		restartTogether(a, b)
+		if caughtUp {
+			restartTogether(a, c)
+		}
+		restartTogether(old, c)
+		for range 2 {
+			restartTogether(a, c)
+			if letsVote(a, c) != caughtUp || letsVote(c, a) != caughtUp || (a.servers()[2].causes() == nil) != caughtUp {
+				t.Fatalf("caught up: %v; they connect: %v", caughtUp, letsVote(a, c))
+			}
+		}
+	}
+}
+
+func TestServersThatTakeTurnsConnect(t *testing.T) {
+	a, b, c := offlineServers(t)
+	for i, two := range [][]*Member{{a, b}, {b, c}, {a, c}, {a, b}, {a, c}, {a, b}, {b, c}, {a, b}, {a, c}} {
+		if restartTogether(two...); !letsVote(two[0], two[1]) || !letsVote(two[1], two[0]) {
+			t.Fatalf("turn %d: they refuse each other", i)
 		}
 	}
 }

@@ -37,6 +37,9 @@ func (m *Member) Problems(others []*api.Problem) (out []*api.Problem) {
 	out = append(out, links.problems()...)
 	for _, s := range all {
 		out = append(out, s.causes()...)
+		if s.heard.split {
+			continue
+		}
 		if !s.heard.up && time.Since(s.heard.worked) > helloTime {
 			if !links.between(m.Self(), s.Server) || !s.heard.link.Verdict.Fault.Blocks() {
 				out = append(out, downProblem(s, stuck && majorityDown(all)))

@@ -33,6 +33,9 @@ type hello struct {
 	To    string `json:"to,omitzero"`
 	Clock uint64 `json:"clock"`
 	Seen  uint64 `json:"seen,omitzero"`
+	// Behind has the sender's clocks that are lower than Clock, by ID. Absence is what it has heard while To was absent.
+	Behind  map[string]uint64 `json:"behind,omitempty"`
+	Absence absence           `json:"absence,omitempty"`
 	// Time is the sender's time of day.
 	Time time.Time `json:"time,omitzero"`
 
@@ -60,6 +63,8 @@ type peerState struct {
 	clock   uint64
 	checked time.Time
 	oldCopy bool
+	// split means that it and this server have run with different copies of a third.
+	split bool
 	// ahead is how far its time of day is ahead. expired means that the last greeting failed at a certificate's date.
 	ahead   time.Duration
 	expired bool
@@ -168,18 +173,22 @@ func (m *Member) greetAll(ctx context.Context) []serverView {
 		} else if ctx.Err() != nil {
 			return nil // that says nothing about the server
 		}
-		up := err == nil && theirs.ID == s.ID && m.compareClocks(theirs, mine.Seen)
-		m.peers.update(s.ID, func(p *peerState) {
-			p.noteTime(theirs, err)
-			if p.up = up; p.up {
-				if p.hello = theirs; theirs.Etcd.Working {
-					p.worked = time.Now()
-				}
-			}
-		})
+		m.noteAnswer(mine, theirs, err)
 		return nil
 	})
 	return m.servers()
+}
+
+func (m *Member) noteAnswer(mine, theirs hello, err error) {
+	up := err == nil && theirs.ID == mine.To && m.compareClocks(theirs, mine.Seen)
+	m.peers.update(mine.To, func(p *peerState) {
+		p.noteTime(theirs, err)
+		if p.up = up; p.up {
+			if p.hello = theirs; theirs.Etcd.Working {
+				p.worked = time.Now()
+			}
+		}
+	})
 }
 
 // answerHello also answers a server that was removed, which so learns of it. What that one says is ignored.

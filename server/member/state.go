@@ -63,6 +63,8 @@ type savedState struct {
 	Clock uint64            `json:"clock"`
 	Told  map[string]uint64 `json:"told,omitempty"`
 	Seen  map[string]uint64 `json:"seen,omitempty"`
+	// Absences is by the ID of the absent server. An entry goes when that one is heard again.
+	Absences map[string]absence `json:"absences,omitempty"`
 	// Invitations are those that this server has issued.
 	Invitations []invitation `json:"invitations,omitempty"`
 }

@@ -3,6 +3,8 @@
 package e2e
 
 import (
+	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -41,6 +43,40 @@ func TestOldCopyStartsFirst(t *testing.T) {
 	c.awaitInHealth("old copy")
 	a.up()
 	c.ready().io("db", "read -P 8 0 4M")
+}
+
+// The server that is behind cannot tell, and runs with the copy. It must not lead the one with the only good data.
+func TestOldCopyIsFoundLate(t *testing.T) {
+	t.Parallel()
+	a, b, c := threeServers(t)
+	c.server.Kill()
+	b.server.Kill()
+	b.run("cp", "-a", "--sparse=always", "firn-data", "old")
+	stored := func(m *labMachine, field string) (n uint64) {
+		text, _ := os.ReadFile(m.data() + "/member/server.json")
+		_, rest, _ := strings.Cut(string(text), `"`+field+`":`)
+		_, _ = fmt.Sscan(rest, &n)
+		return n
+	}
+	copied := stored(b, "clock")
+	noted := func(m *labMachine) {
+		process.Until(t, "it has stored a later clock", func() bool { return stored(m, "own") > copied })
+	}
+	b.up()
+	noted(a)
+	a.io("db", "write -P 8 0 4k")
+	a.server.Kill()
+	b.server.Kill()
+	b.remove("")
+	b.run("mv", "old", "firn-data")
+	b.launch()
+	noted(c.up())
+	b.server.Kill()
+	a.launch().awaitInHealth("refuse each other")
+	c.awaitInHealth("refuse each other")
+	c.server.Kill()
+	a.eventually("rescue", "-y")
+	a.ready().io("db", "read -P 8 0 4k")
 }
 
 // Two servers swap their addresses, and the third gets a new one. Then all move, and only one is told.
