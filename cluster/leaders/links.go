@@ -27,16 +27,25 @@ const (
 	keptTrips, spikeTrips = 32, 2
 	// silentRounds is how long a node's news count. It outlasts several retransmissions.
 	silentRounds = 12
+	// News that are lateRounds old show that the way here is stuck.
+	lateRounds = 4
+
+	// Loss ruins a connection's throughput while most trials stay quick. So each percent adds percentCosts to their
+	// time, from one percent and leastLost packets on. The counts fade by an eighth in a round with fadePackets or more.
+	percentCosts           = 50 * time.Millisecond
+	leastLost, fadePackets = 5, 256
 
 	// A link is poor if it takes slowFactor times as long as those between other nodes, or linkMargin longer; but
 	// never below linkFloor. A single link, which is weaker evidence, needs the factor and pairFloor.
 	linkFloor, pairFloor = 10 * time.Millisecond, 50 * time.Millisecond
 	linkMargin           = 80 * time.Millisecond
-	// busyBytes in a round are more than 100 Mbit/s carry. A node that moves so much has queues, not a fault.
+	// busyBytes in a round are more than 100 Mbit/s carry. A node that moves so much has queues, which are no fault.
 	busyBytes = 7 << 20
 
 	// The poor rounds after which a node is impaired, two nodes are parted, and the operator is told.
 	impairRounds, partRounds, tellRounds = 3, 8, 48
+	// Poor rounds need not follow each other, but forgetRounds good ones in a row cancel them.
+	forgetRounds = 6
 	// A verdict ends after so many good rounds. They double with each relapse within longestHold.
 	firstHold, longestHold = 30, 1200
 )
@@ -46,6 +55,8 @@ type LinkNews struct {
 	// Takes is how long its trials take to each node, and Shortest is the quickest of them.
 	Takes    map[block.NodeID]time.Duration `json:"takes,omitempty"`
 	Shortest time.Duration                  `json:"shortest,omitempty"`
+	// Lossy marks the times that include a cost for lost packets.
+	Lossy map[block.NodeID]bool `json:"lossy,omitempty"`
 	// Received counts the bytes from each node in the last round.
 	Received map[block.NodeID]int64 `json:"received,omitempty"`
 	LinkState
@@ -71,7 +82,8 @@ type Trial struct {
 // heldVerdict turns poor and good rounds into a verdict that does not flap.
 type heldVerdict struct {
 	on         bool
-	poor, good int // rounds: in a row, except that poor ones add up while it is on
+	poor, good int // rounds; good ones in a row
+	calm       int // rounds since it was last on
 	hold       int
 }
 
@@ -80,18 +92,24 @@ func (v *heldVerdict) note(poor bool, needed int) {
 		if v.poor++; !v.on && v.poor >= needed {
 			v.on, v.hold = true, min(longestHold, max(firstHold, 2*v.hold))
 		}
-		if v.on {
-			v.good = 0
-		}
-		return
+		v.good = 0
+	} else if v.good++; v.on && v.good >= v.hold || !v.on && v.good >= forgetRounds {
+		v.on, v.poor = false, 0
 	}
-	v.good++
-	if v.on = v.on && v.good < v.hold; !v.on {
-		v.poor = 0
-	}
-	if v.good > v.hold+longestHold {
+	if v.calm++; v.on {
+		v.calm = 0
+	} else if v.calm > longestHold {
 		v.hold = 0
 	}
+}
+
+type packetCount struct{ sent, lost uint64 }
+
+func (p packetCount) cost() time.Duration {
+	if p.lost < leastLost {
+		return 0
+	}
+	return min(Stuck/2, percentCosts*time.Duration(100*p.lost/max(1, p.sent)))
 }
 
 // link is the way to one node and back.
@@ -104,9 +122,11 @@ type link struct {
 	sent  clock.Instant
 	waits int // rounds since then
 
-	trips  []time.Duration // newest last
-	best   time.Duration   // of all trips so far
-	parted heldVerdict
+	trips []time.Duration // newest last
+	best  time.Duration   // of all trips so far
+	// total is the last count of the connection, and recent has the fading sums.
+	total, recent packetCount
+	parted        heldVerdict
 }
 
 // takes returns 0 if nothing is known.
@@ -122,7 +142,7 @@ func (k *link) takes() time.Duration {
 	for _, t := range slices.Sorted(slices.Values(k.trips))[:max(0, n-spikeTrips)] {
 		sum += t
 	}
-	return max(sum/keptTrips, slices.Min(k.trips[max(0, n-spikeTrips-1):]))
+	return max(sum/keptTrips, slices.Min(k.trips[max(0, n-spikeTrips-1):])) + k.recent.cost()
 }
 
 // Links compares a node's links with those between other nodes. Each node judges itself, since a coordinator's orders
@@ -132,6 +152,8 @@ type Links struct {
 	links    map[block.NodeID]*link
 	trials   uint64
 	received int64 // in this round, from all nodes
+	// excused is for how many rounds the trips that others keep may be from a time when this node was busy.
+	excused int
 
 	impaired heldVerdict
 	// usual and shortest are the last known times between other nodes.
@@ -162,6 +184,9 @@ func (l *Links) Choose(others []block.NodeID) []block.NodeID {
 // Hear takes a node's news. Older builds send none, and so get no trials.
 func (l *Links) Hear(from block.NodeID, news LinkNews) {
 	if k := l.links[from]; k != nil {
+		if k.news.Takes[l.self] > 0 && news.Takes[l.self] == 0 { // it has restarted, and the trial is lost
+			k.trial, k.waits = 0, 0
+		}
 		k.news, k.heard = news, silentRounds
 	}
 }
@@ -174,12 +199,26 @@ func (l *Links) Count(from block.NodeID, bytes int) {
 	}
 }
 
+// CountPackets takes the totals of the data connection to a node, once in a round.
+func (l *Links) CountPackets(to block.NodeID, sent, lost uint64) {
+	k := l.links[to]
+	if p := &k.recent; sent >= k.total.sent && k.total.sent > 0 { // the same connection
+		if p.sent >= fadePackets {
+			p.sent, p.lost = p.sent*7/8, p.lost*7/8
+		}
+		// A loss is taken back when the packet turns out to have arrived.
+		p.sent, p.lost = p.sent+sent-k.total.sent, max(p.lost+lost, k.total.lost)-k.total.lost
+	}
+	k.total = packetCount{sent, lost}
+}
+
 // Echoed notes that a trial has come back.
 func (l *Links) Echoed(now clock.Instant, number uint64) {
 	for _, k := range l.links {
 		if k.trial != number || number == 0 {
 			continue
 		}
+		k.heard = max(k.heard, silentRounds-lateRounds)
 		took := min(Stuck, max(1, now.Sub(k.sent)))
 		k.trial, k.waits, k.trips = 0, 0, append(k.trips[max(0, len(k.trips)+1-keptTrips):], took)
 		if k.best == 0 || took < k.best {
@@ -192,6 +231,7 @@ func (l *Links) Echoed(now clock.Instant, number uint64) {
 func (l *Links) Round(now clock.Instant) (news LinkNews, trials []Trial) {
 	ids, busy := slices.Sorted(maps.Keys(l.links)), l.busy()
 	news.Takes, news.Received = map[block.NodeID]time.Duration{}, map[block.NodeID]int64{}
+	news.Lossy = map[block.NodeID]bool{}
 	for id, k := range l.links {
 		if k.heard = max(0, k.heard-1); k.heard == 0 {
 			*k = link{best: k.best, parted: k.parted}
@@ -202,7 +242,7 @@ func (l *Links) Round(now clock.Instant) (news LinkNews, trials []Trial) {
 			k.trips[len(k.trips)-1] = k.best
 		}
 		if t := k.takes(); t > 0 {
-			news.Takes[id] = t
+			news.Takes[id], news.Lossy[id] = t, k.recent.cost() > 0
 		}
 		if k.best > 0 && (news.Shortest == 0 || k.best < news.Shortest) {
 			news.Shortest = k.best
@@ -210,10 +250,14 @@ func (l *Links) Round(now clock.Instant) (news LinkNews, trials []Trial) {
 		news.Received[id], k.received = k.received, 0
 	}
 	l.received = 0
-	l.judge(news.Takes, busy)
+	if l.excused = max(0, l.excused-1); busy {
+		l.excused = keptTrips
+	}
+	takes := l.bothWays(news.Takes)
+	l.judge(takes, busy)
 	for _, id := range ids {
 		k := l.links[id]
-		k.parted.note(l.bypassed(id, news.Takes), partRounds)
+		k.parted.note(l.bypassed(id, takes), partRounds)
 		if k.heard == 0 || k.waits%resendRounds != 0 {
 			continue
 		}
@@ -229,6 +273,21 @@ func (l *Links) Round(now clock.Instant) (news LinkNews, trials []Trial) {
 	}
 	news.LinkState = l.State()
 	return news, trials
+}
+
+// bothWays returns for each link the worse of the times that its two ends measure. Each sends on a connection of its
+// own, and loss in one direction may hold up only one of them.
+func (l *Links) bothWays(own map[block.NodeID]time.Duration) map[block.NodeID]time.Duration {
+	both := maps.Clone(own)
+	for id, t := range own {
+		k := l.links[id]
+		if k.heard <= silentRounds-lateRounds {
+			both[id] = Stuck
+		} else if theirs := k.news.Takes[l.self]; l.excused == 0 || theirs >= Stuck || k.news.Lossy[l.self] {
+			both[id] = max(t, theirs)
+		}
+	}
+	return both
 }
 
 func (l *Links) busy() bool {
@@ -271,11 +330,11 @@ func (l *Links) judge(takes map[block.NodeID]time.Duration, busy bool) {
 	var slow []time.Duration
 	distant := true
 	for id, t := range takes {
-		if t > limit {
-			slow, distant = append(slow, t), distant && t <= limit+3*l.links[id].best
+		if k := l.links[id]; t > limit && (!busy || k.recent.cost() > 0 || k.news.Lossy[l.self]) {
+			slow, distant = append(slow, t), distant && t <= limit+3*k.best
 		}
 	}
-	poor := !busy && 2*len(slow) > len(takes) && (l.impaired.on || alternative && len(slow) > 1)
+	poor := 2*len(slow) > len(takes) && (l.impaired.on || alternative && len(slow) > 1)
 	l.impaired.note(poor, impairRounds)
 	switch v := &l.verdict; {
 	case poor:

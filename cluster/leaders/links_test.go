@@ -109,6 +109,34 @@ func TestFullLinksAreNotFaulty(t *testing.T) {
 	}
 }
 
+func TestLinksThatOnlyOthersFindStuck(t *testing.T) {
+	m := newMesh(3)
+	for range impairRounds {
+		if m.run(forgetRounds-2, sound); m.String() != "---" {
+			t.Fatal(m)
+		}
+		m[0].links[2].news.Takes[1], m[0].links[3].news.Takes[1] = Stuck, Stuck
+	}
+	if m.run(1, sound); m.String() != "I--" {
+		t.Error(m)
+	}
+}
+
+func TestLossCountsThoughTrialsAreQuick(t *testing.T) {
+	for perMille, want := range map[uint64]string{5: "---", 20: "I--"} {
+		m := newMesh(3)
+		for round := range uint64(10) {
+			m[0].Count(2, busyBytes)
+			m[1].CountPackets(1, 1000*round, perMille*round)
+			m[2].CountPackets(1, 1000*round, perMille*round)
+			m.run(1, sound)
+		}
+		if m.String() != want {
+			t.Errorf("%d of 1000 lost: %v", perMille, m)
+		}
+	}
+}
+
 func TestRelapsesKeepLeadersAwayLonger(t *testing.T) {
 	var v heldVerdict
 	for want := firstHold; want < longestHold; want *= 2 {

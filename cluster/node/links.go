@@ -35,6 +35,12 @@ func (a *linkAgent) round() {
 	}
 	a.later()
 	tested := a.Choose(n.peers.listedIDs())
+	for _, id := range tested {
+		if c, ok := n.peers.Peer(id).(transport.PacketCounter); ok {
+			sent, lost := c.Packets()
+			a.CountPackets(id, sent, lost)
+		}
+	}
 	news, trials := a.Round(a.loop.Now())
 	for _, id := range tested {
 		n.peers.Send(id, transport.Control, transport.Message{Type: transport.TypeLinks, Header: leaders.Encode(news)})

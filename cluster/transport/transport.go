@@ -122,6 +122,12 @@ type Peer interface {
 	Close()
 }
 
+// PacketCounter is a Peer, or its connection, that knows how the packets of class Data fare.
+type PacketCounter interface {
+	// Packets returns how many the current connection has sent, and had to send again; zeros if that is unknown.
+	Packets() (sent, lost uint64)
+}
+
 // Network creates connections. An implementation belongs to one process and one Loop.
 type Network interface {
 	// Dial returns a peer for addr at once. The peer connects in the background, and reconnects

@@ -20,7 +20,7 @@ func slowProblems(node uint32, verdicts []leaders.Verdict) (out []*api.Problem) 
 				What:   fmt.Sprintf("node %d is slow: its process runs %v late, other nodes %v", node, takes, peers),
 				Remedy: meanwhile + "Check its machine for overload, swapping and limits on processor time"})
 		case v.Symptom == leaders.Link:
-			how := fmt.Sprintf("take %v, and %v between other nodes", takes, peers)
+			how := fmt.Sprintf("are delayed or lost, at a cost of %v (%v between other nodes)", takes, peers)
 			if v.Takes >= leaders.Stuck {
 				how = "get stuck, while small messages pass"
 			}

@@ -49,6 +49,19 @@ func (p *peerEnd) Addr() string { return p.addr }
 // QueuedBytes implements transport.Peer.
 func (p *peerEnd) QueuedBytes() int { return int(p.queued.Load()) }
 
+// Packets implements transport.PacketCounter.
+func (p *peerEnd) Packets() (sent, lost uint64) {
+	if s := p.session; s != nil {
+		s.mu.Lock()
+		c, ok := s.mu.lines[transport.Data].direct.(transport.PacketCounter)
+		s.mu.Unlock()
+		if ok {
+			return c.Packets()
+		}
+	}
+	return 0, 0
+}
+
 // Send implements transport.Peer.
 func (p *peerEnd) Send(c transport.Class, m transport.Message) bool {
 	n := int64(m.Bytes())

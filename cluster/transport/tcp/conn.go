@@ -193,6 +193,20 @@ func (c *conn) lost(err error) error {
 	return link.Lost(err)
 }
 
+// Packets implements transport.PacketCounter.
+func (c *conn) Packets() (sent, lost uint64) {
+	if t, ok := c.raw.(*net.TCPConn); ok {
+		if raw, err := t.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { // fails only if it is closed
+				if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+					sent, lost = uint64(info.Data_segs_out), uint64(max(info.Total_retrans, info.Dsack_dups)-info.Dsack_dups)
+				}
+			})
+		}
+	}
+	return sent, lost
+}
+
 // Close implements link.Conn.
 func (c *conn) Close() {
 	c.closed.Store(true)
