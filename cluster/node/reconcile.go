@@ -50,6 +50,19 @@ func (o *replicaTasks) membership(group *raftgroup.Group) meta.Membership {
 	return now
 }
 
+// record returns what the catalog says of a group, even if that does not list this node.
+func (o *replicaTasks) record(id block.GroupID) (meta.GroupMeta, bool) {
+	if g, ok := o.groups[id]; ok {
+		return g, true
+	}
+	kv := o.node.groups.Get(meta.GroupKey(id))
+	if !kv.Exists() {
+		return meta.GroupMeta{}, false
+	}
+	g, err := meta.DecodeGroup(kv)
+	return g, err == nil
+}
+
 // reconcile handles a group that this node leads. It writes the group's members to the catalog if the catalog
 // lacks them, and drops learners for which the catalog has no order. It returns false if the catalog needs no update.
 //
@@ -61,13 +74,9 @@ func (o *replicaTasks) reconcile(rep *replica) bool {
 	if rep.agreed == conf.Index || !n.groups.Ready() || !rep.group.Current() || conf.Joint() {
 		return false
 	}
-	g, known := o.groups[id]
-	if kv := n.groups.Get(meta.GroupKey(id)); !known && kv.Exists() {
-		var err error
-		if g, err = meta.DecodeGroup(kv); err != nil {
-			return false // of a newer format, or damaged: left to an operator
-		}
-		known = true
+	g, known := o.record(id)
+	if !known && n.groups.Get(meta.GroupKey(id)).Exists() {
+		return false // of a newer format, or damaged: left to an operator
 	}
 	now := o.membership(rep.group)
 	agrees, strays := known && g.Agrees(now), unordered(conf, g)

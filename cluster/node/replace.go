@@ -15,9 +15,11 @@ func (o *replicaTasks) pursue() {
 		if !rep.leading() || o.busy[taskSlot{group: id}] || o.unsealed(rep) || o.reconcile(rep) {
 			continue
 		}
-		switch g, known := o.groups[id]; {
-		case known && g.Joining():
+		if g, known := o.record(id); known && g.Joining() {
 			o.replace(g, rep.group)
+			continue
+		}
+		switch g, known := o.groups[id]; {
 		case known && len(g.Surplus) > 0 && !g.Ended:
 			o.shrink(g, rep)
 		case known && g.Unused != 0 && !g.Ended:

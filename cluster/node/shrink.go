@@ -44,7 +44,7 @@ func (o *replicaTasks) shrink(g meta.GroupMeta, rep *replica) {
 // unsealed reports whether a group has shrunk, and the catalog must not learn of that yet: the removed members
 // would delete their data while the others may still need their votes (raftgroup.Group.Seal).
 func (o *replicaTasks) unsealed(rep *replica) bool {
-	g, known := o.groups[rep.key.Group]
+	g, known := o.record(rep.key.Group)
 	conf := rep.group.Conf()
 	return known && len(conf.Members) < g.Members() && conf.Index > g.ConfVersion && !rep.group.Seal()
 }

@@ -249,3 +249,23 @@ func TestRestoreOfAnOldBackup(t *testing.T) {
 		return cmp.Or(c.quiesce(l), c.verify(l.w), old.read(), fresh.read())
 	})
 }
+
+// A restored catalog has begun a replacement, and does not know the node that leads the group by now.
+func TestOldOrderEndsUnderAnUnlistedLeader(t *testing.T) {
+	o := small(72)
+	o.Pause = time.Second
+	script(t, o, func(c *Cluster, l *load) error {
+		l.stop()
+		c.runFor(6 * time.Second)
+		leader, all := c.leader().id, c.groupsNow()
+		g := all[slices.IndexFunc(all, func(g meta.GroupMeta) bool { return g.ID == c.volume.Spans[0][0] })]
+		r := &g.Replicas[slices.IndexFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Node == leader })]
+		g.Born = g.BirthMembers()
+		r.Node, r.Disk, r.Joining = 9, c.uuid(), true
+		_, err := c.Meta.Client().Txn(c.ctx, meta.Txn{Then: []meta.Op{meta.Put(meta.GroupKey(g.ID), meta.EncodeGroup(g), 0)}})
+		if c.runFor(2 * time.Second); slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool { return g.Joining() }) {
+			return fmt.Errorf("catalog: the order stays")
+		}
+		return cmp.Or(err, c.truthful())
+	})
+}
