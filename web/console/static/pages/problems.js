@@ -9,12 +9,13 @@ import { change } from "./volume-actions.js";
 
 // By code: the page that shows the cause, and the page of docs/reference about it. The first match counts.
 const causes = [
-  [/^(rescue_|volume_lacks_nodes|groups_without_majority)/, "servers", "rescue"],
+  [/^(rescue_|replicas_diverged|volume_lacks_nodes|groups_without_majority)/, "servers", "rescue"],
   [/^server_/, "servers", "servers"],
   [/^(scrub_|disk_corruption)/, "servers", "scrub"],
   [/_slow$/, "servers", "leaders"],
   [/^(groups|replicas|zones)_|node_down|disk_failed/, "servers", "repair"],
   [/^cache_/, "servers", "cache"],
+  [/^catalog_/, "servers", "operations"],
   [/^(disk|etcd|gateway|nbd|tls|certificate)_|node|^(snapshots_expended|not_ready|unknown)$/, "servers", "operations"],
   [/^(restore_|snapshot_needs_backup)/, "jobs", "live-restore"],
   [/^(revert|snapshot)_/, "volumes", "snapshots"],
