@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"firn.io/firn/cluster/leaders"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/control/health"
@@ -44,6 +45,7 @@ func (s *Server) CanRestart(ctx context.Context, nodes []block.NodeID) error {
 
 func (s *Server) checkStop(ctx context.Context, view capacityView, nodes []block.NodeID) error {
 	check := stopCheck{capacityView: &view, stopping: nodes, caughtUp: map[block.GroupID][]block.NodeID{}}
+	check.badLinks = s.badLinks(ctx, view)
 	for some := range slices.Chunk(check.affected(), maxProbedGroups) {
 		answers := together(some, func(g meta.GroupMeta) []block.NodeID { return s.caughtUp(ctx, g, view.served) })
 		for i, g := range some {
@@ -55,6 +57,22 @@ func (s *Server) checkStop(ctx context.Context, view capacityView, nodes []block
 		return err
 	}
 	return check.verdict(volumes)
+}
+
+// badLinks returns the nodes whose links health warns of.
+func (s *Server) badLinks(ctx context.Context, view capacityView) (out []block.NodeID) {
+	var ids []block.NodeID
+	for id, n := range view.served.Nodes {
+		if n.GetAnswered() {
+			ids = append(ids, id)
+		}
+	}
+	for i, a := range queryAll(ctx, s, ids, s.catalog.client.NodeStanding) {
+		if slices.ContainsFunc(a.said.Slow, func(v leaders.Verdict) bool { return v.Symptom == leaders.Link && v.Confirmed }) {
+			out = append(out, ids[i])
+		}
+	}
+	return out
 }
 
 // caughtUp returns the nodes whose replicas follow the group's leader, and within a moment apply all that any of
@@ -89,6 +107,7 @@ type stopCheck struct {
 	stopping []block.NodeID
 	// caughtUp holds the result of Server.caughtUp for the affected groups.
 	caughtUp map[block.GroupID][]block.NodeID
+	badLinks []block.NodeID
 }
 
 // affected returns the groups that lose a replica by the stop. Stopping a node that is down takes none.
@@ -121,7 +140,7 @@ func (c *stopCheck) survives(g meta.GroupMeta) bool {
 
 func (c *stopCheck) works(g block.GroupID, r meta.ReplicaMeta) bool {
 	_, follows := c.served.Count(g, r)
-	return follows && slices.Contains(c.caughtUp[g], r.Node) && !c.copying(g, r)
+	return follows && slices.Contains(c.caughtUp[g], r.Node) && !c.copying(g, r) && !slices.Contains(c.badLinks, r.Node)
 }
 
 func (c *stopCheck) copying(g block.GroupID, r meta.ReplicaMeta) bool {
@@ -157,7 +176,7 @@ func (c *stopCheck) verdict(volumes []meta.VolumeMeta) error {
 	}
 	explain(single, "the only replica would stop", "with three nodes, "+health.ReplicateAll+" adds two")
 	explain(crowded, "most replicas would stop at once", "stop fewer nodes, or drain them first")
-	explain(weak, "replicas on "+fewOf(slices.Compact(missing))+" are down or not caught up",
+	explain(weak, "replicas on "+fewOf(slices.Compact(missing))+" are down or not caught up, or have a bad link",
 		"try again when `firn health` passes")
 	if len(reasons) == 0 {
 		return nil

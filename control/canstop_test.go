@@ -33,13 +33,15 @@ func TestWhichNodesCanStop(t *testing.T) {
 		"down already":  {on: ids{1}, stop: ids{1}, change: func(c *stopCheck) { c.nodes[0].Alive = false }},
 		"another is copied": {on: ids{1, 2, 3}, caughtUp: ids{1, 2, 3}, stop: ids{1}, says: "node 2",
 			change: func(c *stopCheck) { copying(c, 2) }},
+		"another has a bad link": {on: ids{1, 2, 3}, caughtUp: ids{1, 2, 3}, stop: ids{1}, says: "node 2",
+			change: func(c *stopCheck) { c.badLinks = ids{2} }},
 		"a new one may vote": {on: ids{1, 2, 3, 4}, caughtUp: ids{1, 2, 3}, stop: ids{1}, change: move, says: "node 4"},
 		"a new one is filled": {on: ids{1, 2, 3, 4}, caughtUp: ids{1, 2, 3}, stop: ids{1},
 			change: func(c *stopCheck) { move(c); copying(c, 4) }},
 		"the others are surplus": {on: ids{1, 2, 3}, caughtUp: ids{1, 2, 3}, stop: ids{1}, says: "base",
 			change: func(c *stopCheck) { c.groups[0].Surplus = []block.ReplicaID{2, 3} }},
 	} {
-		check := stopCheck{spaceOf([]int64{0, 0, 0, 0}, c.on), c.stop, map[block.GroupID]ids{1: c.caughtUp}}
+		check := stopCheck{spaceOf([]int64{0, 0, 0, 0}, c.on), c.stop, map[block.GroupID]ids{1: c.caughtUp}, nil}
 		if c.change != nil {
 			c.change(&check)
 		}
