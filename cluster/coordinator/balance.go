@@ -79,6 +79,9 @@ func (l *leaderTerm) quietEnough() bool {
 		if _, known := l.view.nodes[id]; !known {
 			return false // the node's record, with its level, has not arrived yet
 		}
+		if l.view.badLinks[id] {
+			return false
+		}
 	}
 	for id := range l.view.nodes {
 		if !l.view.live[id] && !l.awayFor(id, l.c.cfg.AbsentAfter) {

@@ -77,6 +77,10 @@ func (p *leaderPlacer) decide(reports map[block.NodeID]leaders.Report) {
 	p.detector.Observe(now, p.pause(), reports)
 	slow, led := p.detector.Verdicts(), map[block.GroupID]leaders.Group{}
 	for _, id := range nodes {
+		if bad := reports[id].Links.Lasting; bad != l.view.badLinks[id] {
+			l.view.badLinks[id] = bad
+			l.schedule()
+		}
 		for _, d := range reports[id].Demands {
 			p.planner.Note(now, d)
 		}

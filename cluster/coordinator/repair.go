@@ -155,8 +155,10 @@ func (l *leaderTerm) hopeless(r meta.ReplicaMeta) bool {
 
 // misplaced reports whether a joining replica should be given up because its disk is being drained. It would have
 // to move again, and if the disk is full, its copy would never end. A repair goes on if it has no other place.
+// The same holds for a replacement behind a bad link.
 func (l *leaderTerm) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
-	if !l.view.drains.Has(joining.Node, joining.Disk) {
+	drained := l.view.drains.Has(joining.Node, joining.Disk)
+	if !drained && (!l.view.badLinks[joining.Node] || g.Growing()) {
 		return false
 	}
 	i := slices.IndexFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Leaving && l.gone(r) })
@@ -165,8 +167,8 @@ func (l *leaderTerm) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool 
 	}
 	lost := g.Replicas[i]
 	g.Replicas = slices.DeleteFunc(slices.Clone(g.Replicas), func(r meta.ReplicaMeta) bool { return r.Joining })
-	_, elsewhere := l.locationFor(g, lost, l.sound())
-	return elsewhere
+	at, elsewhere := l.locationFor(g, lost, l.sound())
+	return elsewhere && (drained || !l.view.badLinks[at.Node])
 }
 
 // needless reports whether a joining replica is no longer needed. For a replacement, that is so if the member
@@ -229,7 +231,11 @@ func (l *leaderTerm) locationFor(g meta.GroupMeta, old meta.ReplicaMeta, disks [
 		return slices.ContainsFunc(g.Replicas,
 			func(r meta.ReplicaMeta) bool { return r.Node == d.Node && (r.Replica != old.Replica || !l.gone(r)) })
 	})
-	d, ok := placement.PlaceReplica(disks, others)
+	d, ok := placement.PlaceReplica(slices.DeleteFunc(slices.Clone(disks),
+		func(d placement.Disk) bool { return l.view.badLinks[d.Node] }), others)
+	if !ok && l.gone(old) { // a replica behind a bad link is better than none
+		d, ok = placement.PlaceReplica(disks, others)
+	}
 	return meta.ReplicaLocation{Node: d.Node, Disk: d.Disk}, ok
 }
 

@@ -22,6 +22,8 @@ type catalogView struct {
 	snapshots map[block.VolumeID]meta.SnapshotsMeta
 	live      map[block.NodeID]bool
 	drains    meta.Drains
+	// badLinks has the nodes that were impaired for long when they last answered a survey (C11).
+	badLinks map[block.NodeID]bool
 	// load is the provisioned size of each group, in bytes: the sum of the group's shares of all volumes that use it.
 	load map[block.GroupID]int64
 	// uses counts the spans that use each group. The array is indexed by the replica count of the span's volume.
@@ -50,7 +52,7 @@ func newView(term meta.Revision) *catalogView {
 		nodes: map[block.NodeID]meta.NodeMeta{}, live: map[block.NodeID]bool{},
 		snapshots: map[block.VolumeID]meta.SnapshotsMeta{}, clones: map[snapshotKey]int{},
 		load: map[block.GroupID]int64{}, pending: map[block.VolumeID]uint64{},
-		remains: map[block.GroupID][]meta.ReplicaMeta{},
+		remains: map[block.GroupID][]meta.ReplicaMeta{}, badLinks: map[block.NodeID]bool{},
 	}
 }
 

@@ -142,3 +142,28 @@ func TestLeadersStayOnEquallySlowLinks(t *testing.T) {
 		return nil
 	})
 }
+
+func TestRepairsAvoidABadPort(t *testing.T) {
+	o := small(148)
+	o.Nodes, o.Replicas, o.Pause, o.ColdAfter, o.ReplaceAfter = 5, 3, time.Second, time.Hour, time.Second
+	o.VolumeBytes = 40 << 20
+	script(t, o, func(c *Cluster, l *load) error {
+		c.runFor(3 * time.Second)
+		l.stop()
+		bad, dead := c.nodes[4], c.nodes[1]
+		has := func(g meta.GroupMeta, s *storage, joining bool) bool {
+			return slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Node == s.id && r.Joining == joining })
+		}
+		c.breakPort(bad.processes(), c.beyond(bad.processes()), smallPackets, smallPackets)
+		dead.kill()
+		ordered := false
+		if !c.within(time.Minute, func() bool {
+			all := c.groupsNow()
+			ordered = ordered || slices.ContainsFunc(all, func(g meta.GroupMeta) bool { return has(g, bad, true) })
+			return !slices.ContainsFunc(all, func(g meta.GroupMeta) bool { return has(g, dead, false) && !has(g, bad, false) })
+		}) || !ordered {
+			return fmt.Errorf("repair: ordered behind the bad port: %v; %+v", ordered, c.groupsNow())
+		}
+		return nil
+	})
+}
