@@ -54,7 +54,13 @@ func (c *Cluster) compare(r *Report) error {
 		c.runFor(time.Second)
 	}
 	r.Readable, r.Live = readable, live
-	if err == nil && readable != live {
+	// A restore may bring back a group whose end had reached most nodes. The last replica frees nothing without a
+	// leader, and stays, since it cannot be told from the survivor of a disaster.
+	stranded := c.restored && slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool {
+		well, _ := g.Well()
+		return !g.Ended && g.Leaderless() && well > 0
+	})
+	if err == nil && readable != live && !stranded {
 		err = fmt.Errorf("live bits: %d blocks are live and only %d can be read, %v after the last write\n%s",
 			live, readable, settleLimit, c.state())
 	}
