@@ -20,12 +20,12 @@ func slowProblems(node uint32, verdicts []leaders.Verdict) (out []*api.Problem) 
 				What:   fmt.Sprintf("node %d is slow: its process runs %v late, other nodes %v", node, takes, peers),
 				Remedy: meanwhile + "Check its machine for overload, swapping and limits on processor time"})
 		case v.Symptom == leaders.Link:
-			how := fmt.Sprintf("are delayed or lost, at a cost of %v (%v between other nodes)", takes, peers)
+			how := fmt.Sprintf("delay and loss cost %v on each trip, and %v between other nodes", takes, peers)
 			if v.Takes >= leaders.Stuck {
-				how = "get stuck, while small messages pass"
+				how = "it answers, but data takes over a second or does not arrive"
 			}
 			out = append(out, &api.Problem{Code: api.ProblemNodeSlow, Severity: api.SeverityWarning,
-				What:   fmt.Sprintf("node %d has a bad network link: data to other nodes and back %s", node, how),
+				What:   fmt.Sprintf("node %d has a bad network link: %s", node, how),
 				Remedy: meanwhile + "Check its cable, and the speed, errors and MTU of its interface and switch port"})
 		default:
 			out = append(out, &api.Problem{Code: api.ProblemDiskSlow, Severity: api.SeverityWarning,
