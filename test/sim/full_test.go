@@ -75,6 +75,14 @@ func TestOneFullFileSystem(t *testing.T) {
 			size, end := s.node.Status().Disks[0].SizeBytes, s.hog()
 			work()
 			full, named := work(), s.suspended()
+			// By now, a real file system would have committed the reserve by itself.
+			f, err := s.fs.Open(diskDir+"/"+vfs.ReserveName, 0, vfs.ClassOther)
+			if err == nil {
+				err = cmp.Or(f.Sync(), f.Close(), s.fs.SyncDir(diskDir))
+			}
+			if err != nil {
+				return err
+			}
 			s.kill()
 			s.crashDisk()
 			dead := work()
