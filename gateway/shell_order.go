@@ -4,6 +4,9 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
+
+	"firn.io/firn/internal/block"
 )
 
 // arrivalQueue holds the changes that are on their way to the loop. A change may wait there for limits or for budget,
@@ -33,11 +36,14 @@ func (q *arrivalQueue) index(number uint64) int {
 	return slices.IndexFunc(q.changes, func(a arrival) bool { return a.number == number })
 }
 
-// await returns when no earlier change of the same blocks is queued, or when ctx has ended.
+// await returns when no earlier change of the same blocks is queued, or when ctx has ended. The wait counts towards
+// maxHold.
 func (q *arrivalQueue) await(ctx context.Context, number uint64) {
 	for left := q.ahead(number); left != nil; left = q.ahead(number) {
+		began := time.Now()
 		select {
 		case <-left:
+			*block.HoldOf(ctx) += time.Since(began)
 		case <-ctx.Done():
 			return
 		}
@@ -77,8 +83,11 @@ func (v *Volume) arrive(ctx context.Context, off, n, moved, held int64) (*pendin
 		return nil, err
 	}
 	number := v.arrivals.add(spanOf(off, n))
-	v.limit(ctx, off, n, moved, true)
+	if v.limiter.on.Load() {
+		ctx = block.WithHold(ctx, block.HoldOf(ctx)) // both waits add to one sum
+	}
 	v.arrivals.await(ctx, number)
+	v.limit(ctx, off, n, moved, true)
 	weight, err := v.enter(ctx, off, held, true)
 	if err != nil {
 		v.arrivals.remove(number)
